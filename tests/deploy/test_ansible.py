@@ -22,7 +22,6 @@ import pytest
 import yaml
 
 from tests.cluster.harness import TOP, until
-from tests.cluster.membership.test_releases import PREVIOUS, PREVIOUS_COMMIT, git
 from tests.connectors.servers import program
 from tests.deploy.hosts import Host, make_ssh_config, make_tree
 from tests.deploy.pods import Network
@@ -35,6 +34,7 @@ PIP_ARGS = ["--no-index", "--find-links=/srv/wheels"]
 TOKEN = re.compile(r"idunno-[a-z2-7]{100}")
 SECRET = "hush \"$HOME\" \\ 100% 'é'"
 RUN_S = 1500
+PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "5eb4f59e"
 
 
 def build_wheel(source, folder):
@@ -65,6 +65,7 @@ class Site:
         write_model(folder / "files/double")
         self.variables = yaml.safe_load(PLAYBOOK.with_name("inventory.example.yaml").read_text())["idunno"]["vars"] | {
             "idunno_wheel": str(wheel),
+            "idunno_extras": ["fs"],
             "idunno_pip_args": PIP_ARGS,
             "idunno_settings": {"unready_s": 2, "labels": ["ssd"], "warm_runner": False},
             "idunno_environment": {"PIP_NO_INDEX": 1, "PIP_FIND_LINKS": "/srv/wheels", "SECRET": SECRET},
@@ -174,7 +175,7 @@ def wheel(tmp_path_factory):
     built = build_wheel(TOP, tmp_path_factory.mktemp("wheel"))
     for version in ("3.11", "3.12"):
         download = ["download", "--only-binary=:all:", "--python-version", version, "--dest", WHEELS]
-        run(sys.executable, "-m", "pip", *download, built, timeout_s=RUN_S)
+        run(sys.executable, "-m", "pip", *download, f"{built}[fs]", timeout_s=RUN_S)
     return built
 
 
@@ -219,8 +220,8 @@ class TestOneCluster:
             assert "b was not restarted" in site.play("--limit=b", fails=True, **newer)
             site.play(order=reversed(site.hosts))
 
-    def test_another_wheel_of_the_same_version_reaches_all_nodes_after_an_interruption(self, site, wheel, tmp_path):
-        site.variables["idunno_wheel"] = shutil.copy(wheel, tmp_path)
+    def test_another_wheel_of_the_same_version_reaches_all_nodes_after_an_interruption(self, site, wheel):
+        site.variables["idunno_wheel"] = shutil.copy(wheel, site.folder)
         with zipfile.ZipFile(site.variables["idunno_wheel"], "a") as archive:
             archive.writestr("idunno/patched.py", "")
         with site.serving(), site.restarting(site.hosts):
@@ -238,6 +239,13 @@ class TestOneCluster:
             site.play("--limit=a,b", idunno_settings={"model_memory": "1 MB"}, **forced)
             site.play(**forced)
         assert not changed(site.play())
+
+    def test_the_release_in_use_and_two_more_are_kept(self, site):
+        host = site.hosts["c"]
+        host.sudo("mkdir", *(f"/opt/idunno/releases/{name}" for name in "xyz"))
+        assert changed(site.play("--limit=c")) == {"c"}
+        assert len(host.sudo("ls", "/opt/idunno/releases").split()) == 3
+        host.sudo("/opt/idunno/tool/bin/python", "-c", "import idunno")
 
     def test_a_node_starts_at_boot(self, site):
         host = site.hosts["c"]
@@ -260,7 +268,8 @@ class TestOneCluster:
 
 def test_a_cluster_of_the_previous_release_is_taken_over_and_can_go_back_until_it_is_finalized(tmp_path_factory, wheel):
     source, old = tmp_path_factory.mktemp("previous"), "/opt/old/bin/idunno"
-    subprocess.run(["tar", "-x", "-C", source], input=git("archive", PREVIOUS_COMMIT), check=True)
+    run("git", "clone", "--no-checkout", TOP, source)
+    run("git", "-C", source, "checkout", PREVIOUS_COMMIT)
     with ExitStack() as stack:
         site = Site(stack, tmp_path_factory.mktemp("site"), wheel)
         previous, first, verb = build_wheel(source, site.folder / "files"), site.hosts["a"], ["init"]

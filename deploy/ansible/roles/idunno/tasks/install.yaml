@@ -55,7 +55,6 @@
   ansible.builtin.command:
     argv: ["{{ idunno_release }}/bin/python", -I, "-", "{{ idunno_dir }}", "{{ idunno_found.has_unit | string }}", "{{ idunno_toml }}"]
     stdin: "{{ lookup('file', 'check_node.py') }}"
-    expand_argument_vars: false
   become: true
   become_user: "{{ idunno_user }}"
   changed_when: false

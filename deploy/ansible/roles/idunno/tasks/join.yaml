@@ -1,5 +1,5 @@
 - name: Stop a node that has lost its directory
-  ansible.builtin.systemd_service:
+  ansible.builtin.systemd:
     name: "{{ idunno_found.unit }}"
     state: stopped
   when: idunno_found.has_unit
@@ -26,7 +26,6 @@
       ansible.builtin.command:
         argv: "{{ [idunno_command, 'join', hostvars[idunno_sponsor].idunno_contact, '--token=-'] + idunno_new_node }}"
         stdin: "{{ (idunno_token.stdout | from_json).token }}"
-        expand_argument_vars: false
       become: true
       become_user: "{{ idunno_user }}"
       register: idunno_joined

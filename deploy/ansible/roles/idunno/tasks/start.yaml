@@ -40,7 +40,7 @@
   changed_when: true
 
 - name: Start the node
-  ansible.builtin.systemd_service:
+  ansible.builtin.systemd:
     name: "{{ idunno_found.unit }}"
     daemon_reload: true
     state: restarted
