@@ -154,6 +154,9 @@ class Wire(asyncio.BufferedProtocol):
             self._gone.set_result(None)
         self._out.clear()
         self._out_bytes = 0
+        # The session and this object refer to each other, so only a full garbage collection frees
+        # them. Their buffers must not wait for it: those of TLS take 300 KB or more.
+        self._transport = None
         self.decoder.drop()
         if isinstance(exc, ssl.SSLError):
             self._end(Unauthenticated(f"TLS ended the connection: {exc.reason or exc}"))

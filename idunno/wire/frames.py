@@ -109,8 +109,9 @@ class FrameDecoder:
         return self._room[self._end :]
 
     def drop(self) -> None:
-        """No more bytes come: free the memory of an incomplete frame."""
-        self._large = None
+        """No more bytes come: free the buffer, and the memory of an incomplete frame."""
+        self._large, self._room = None, memoryview(b"")
+        self._start = self._end = 0
 
     def received(self, count: int) -> None:
         """`count` bytes were written into the memory that buffer() returned."""
