@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import Conflict, Incompatible
-from idunno.base.malloc import give_back_free_memory
+from idunno.base.malloc import give_back_free_memory, use_one_arena
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks, until_beat_s
 from idunno.connectors.folder.service import follow_folder
@@ -71,6 +71,7 @@ async def run_node(
     lock = DirectoryLock(directory)
     lock.take()
     raise_limit()
+    use_one_arena()
     (directory / "logs").mkdir(exist_ok=True)
     level = logging.getLevelNamesMapping()[config.log_level.upper()]
     tail = LogTail(run=time.time_ns())
