@@ -79,7 +79,7 @@ ANY_CLUSTER = [
     table("secret ls", "TOKEN"),
     Step("secret rm TOKEN", "removed"),
     fails("notify test", "no target"),
-    Step("notify add", r"URL: *\n.*give one URL", dialog=(("URL", "unseen\r"),), status=2),
+    Step("notify add", r"URL: *\n.*give one URL", dialog=(("URL", "unseen\r"),), status=1),
     Step("notify ls", "name"),
     fails("notify rm slack.com-1", "no target"),
     Step("--help", r"(?s)deploy.*members|members.*deploy"),

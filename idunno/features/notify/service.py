@@ -4,7 +4,6 @@ import asyncio
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -95,7 +94,7 @@ class Notifier:
         damper.leaderless_s = 0 if driver.leader else damper.leaderless_s + 1
         damper.waited_s += 1
         if damper.leaderless_s > self._situation.quorum_wait_s and not name.startswith(HEARTBEAT):
-            await self._report_loss(name, damper)
+            await self._report_loss(name, damper, outbox_of(target) if target else Outbox())
         elif target and driver.leader and name in self._saved.losses:
             old, late = outbox_of(target), (QUORUM,) if self._saved.losses[name] == "unsent" else ()
             if await self._store(target, replace(old, open=old.open | {QUORUM.key: QUORUM}, unsent=old.unsent + late)):
@@ -105,10 +104,11 @@ class Notifier:
         else:
             damper.timers.clear()
 
-    async def _report_loss(self, name: str, damper: Damper) -> None:
-        state = self._saved.losses.setdefault(name, "seen")
+    async def _report_loss(self, name: str, damper: Damper, outbox: Outbox) -> None:
+        is_still_open = self._known.is_caught_up and QUORUM.key in outbox.open and not outbox.unsent
+        state = self._saved.losses.setdefault(name, "sent" if is_still_open else "seen")
         is_due = state != "sent" and damper.waited_s >= min(damper.leaderless_s // 4, PAUSE_MAX_S)
-        if is_due and min(one.node for one in self._members.view() if one.is_alive) == self._cluster.me:
+        if is_due and min((one.node for one in self._members.view() if one.is_alive), default="") == self._cluster.me:
             damper.waited_s, target = 0, SecretRecord(CLUSTER, name, self._saved.targets[name], 0)
             error = await self._send(target, replace(QUORUM, time=self._now()))
             self._saved.losses[name] = "unsent" if error else "sent"
@@ -190,7 +190,7 @@ async def deliver(url: str, message: object) -> str:
     except TimeoutError:
         return f"there was no response within {DELIVER_S} s"
     finally:
-        with suppress(ProcessLookupError):
+        if child.returncode is None:
             child.kill()
         await child.wait()
 

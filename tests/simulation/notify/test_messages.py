@@ -120,6 +120,19 @@ def test_both_sides_of_a_partition_report_and_close(hook):
     run(story, partition_s=25)
 
 
+def test_a_quorum_that_returns_only_briefly_is_one_problem(hook):
+    async def story(world, leader, other, _):
+        for _ in range(3):
+            world.kill(leader, other)
+            await asyncio.sleep(20)
+            world.start()
+            await asyncio.sleep(8)
+        await asyncio.sleep(30)
+        assert hook.states("no-quorum") == BOTH
+
+    run(story)
+
+
 def test_a_loss_that_could_not_be_sent_is_reported_afterwards(hook):
     async def story(world, leader, other, _):
         hook.hanging.add(CHAT)
