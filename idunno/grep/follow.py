@@ -23,9 +23,11 @@ class Follower:
 
     def new(self, lines: Iterable[Line], began_ms: int, *, truncated: bool) -> list[Line]:
         """The lines of the search from `began_ms` that no earlier one had."""
-        found, new = Counter[tuple[str, str]](), []
+        found = Counter[tuple[str, str]]()
+        new = []
         for line in lines:
-            found[key := (line.node, line.text)] += 1
+            key = line.node, line.text
+            found[key] += 1
             if found[key] > self._shown[key]:
                 new.append(line)
         if truncated:  # it has the oldest lines, so an overlap would only find those again
@@ -33,6 +35,7 @@ class Follower:
         elif any(time_of(line.text.encode()) >= iso_time(began_ms - OVERLAP_MS) for line in new):
             # Without such a line, this machine's clock may be ahead of the nodes'.
             self.since_ms = max(self.since_ms, began_ms - OVERLAP_MS)
-        since, shown = iso_time(self.since_ms), self._shown | found
+        since = iso_time(self.since_ms)
+        shown = self._shown | found
         self._shown = Counter({key: count for key, count in shown.items() if time_of(key[1].encode()) >= since})
         return new

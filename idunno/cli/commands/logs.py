@@ -131,13 +131,14 @@ def grep(
 
 
 def _raw(line: Line, *, with_file: bool = False) -> str:
+    """A line as it is stored, after its node and number."""
     mark = "-" if line.context else ":"
     about = "(gone) " if line.gone else f"{render.printable(line.file)}: " if with_file else ""
     return f"{line.node}{mark}{line.line}{mark} {about}{render.printable(line.text)}"
 
 
 def _readable(line: Line) -> str:
-    """The further lines of a stack trace are indented, so that none passes for an entry."""
+    """An entry as text. A stack trace is indented, so that its lines do not pass for entries."""
     from idunno.features.dashboard.core.log_lines import readable
 
     shown = readable(line)
@@ -179,12 +180,14 @@ def _summary(response: QueryResponse, *, with_counts: bool) -> None:
 
 
 async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is_readable: bool) -> None:
+    """Repeat a search and print its new lines, until it is cancelled."""
     import asyncio
 
     from idunno.grep.follow import Follower
 
     filters = {name: options[name] for name in ("ignore_case", "invert", "level", "nodes", "limit") if options[name]}
-    follower, silent = Follower(options["since"]), set[str]()
+    follower = Follower(options["since"])
+    silent = set[str]()
     while True:
         began_ms = time.time_ns() // 1_000_000
         found = await cluster.grep(pattern, since_ms=follower.since_ms, by_time=True, **filters)
@@ -196,7 +199,7 @@ async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is
         if found.truncated or found.unreachable.keys() - silent:
             _summary(found, with_counts=False)
         silent = set(found.unreachable)
-        # Reading long logs may take a tenth of a node's core.
+        # With long logs, wait so that the searches take at most a tenth of a node's core.
         await asyncio.sleep(max(FOLLOW_S, 10 * max(found.node_seconds.values(), default=0.0)))
 
 

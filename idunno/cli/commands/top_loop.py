@@ -56,6 +56,7 @@ async def poll(cluster: Cluster) -> Screen:
 
 
 async def _requests(cluster: Cluster) -> list[ModelRequests]:
+    """Latency and errors from the dashboard's snapshot, which all viewers of a node share."""
     content = bytearray()
     async with cluster.session.open(WATCH, Watch(), timeout_s=POLL_S) as stream:
         while (item := await stream.receive()) is not None:

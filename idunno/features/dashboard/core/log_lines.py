@@ -29,6 +29,7 @@ def newest(lines: Iterable[Line]) -> list[ShownLine]:
 
 
 def readable(line: Line) -> ShownLine:
+    """A JSON line as its part, its text and its other fields."""
     try:
         fields = msgspec.json.decode(line.text, type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeError):  # it was truncated, or something else wrote it

@@ -261,7 +261,8 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
 
 
 def _with_error(issue: Attention, schedules: Sequence[ScheduleRow]) -> Attention:
-    """Problems are fetched as a reader, who is not told why a run has failed."""
+    """The problem with its run's error, if the viewer's `schedules` have it. Problems are fetched
+    as a reader, who is not told that error."""
     errors = (row.last_error for row in schedules if row.name == issue.schedule and not row.reason)
     return msgspec.structs.replace(issue, why=next(errors, "") or issue.why)
 

@@ -15,6 +15,7 @@ STEPS_OWED: Final = 6
 """A node that returns within this many steps is asked for the steps that it missed."""
 FINE_STEP_S: Final = 10
 FINE_STEPS: Final = 90
+"""Fifteen minutes, in which an incident of a minute has a shape."""
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -39,11 +40,9 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def since(self, earlier: Traffic, seconds: float) -> Traffic:
         """Both count from the start of a gateway. If it has restarted, all of this is new."""
         classes = tuple(now - then for now, then in zip_longest(self.classes, earlier.classes, fillvalue=0))
-        failed, rows, rejected = (
-            self.failed - earlier.failed,
-            self.rows - earlier.rows,
-            self.rejected - earlier.rejected,
-        )
+        failed = self.failed - earlier.failed
+        rejected = self.rejected - earlier.rejected
+        rows = self.rows - earlier.rows
         if min((failed - rejected, rows, rejected, *classes)) < 0:
             return msgspec.structs.replace(self, seconds=seconds)
         return Traffic(seconds, failed, 0, classes, rows, rejected)
@@ -99,12 +98,13 @@ def _charts(steps: Sequence[Traffic | None], first: int, step_s: int, bounds_s: 
 
 
 def fine_steps(steps: Mapping[int, Traffic], now_s: float) -> dict[int, Traffic]:
-    """Those of the last 15 minutes."""
+    """The steps of the last 15 minutes."""
     now = int(now_s // FINE_STEP_S)
     return {at: one for at, one in steps.items() if now - FINE_STEPS < at <= now}
 
 
 def fine_charts(nodes: Collection[Mapping[int, Traffic]], now_s: float, bounds_s: Sequence[float]) -> Charts:
+    """The last 15 minutes, as the sum of each node's fine steps."""
     first = int(now_s // FINE_STEP_S) - FINE_STEPS + 1
     steps = ([node[at] for node in nodes if at in node] for at in range(first, first + FINE_STEPS))
     return _charts([together(parts) if parts else None for parts in steps], first, FINE_STEP_S, bounds_s)

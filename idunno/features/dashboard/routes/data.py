@@ -175,7 +175,7 @@ class Dashboard:
         respond_json(request, body)
 
     async def _model_log(self, request: Request, model: str) -> None:
-        """The query is the `cursor` of the last response."""
+        """A model's log. The query is the `cursor` of the last response."""
         user = await self._viewers.user(request)
         after = {node: _number(node, at) for node, at in query_of(request).items()}
         async with self._clients.cluster_of(user) as cluster:
@@ -186,7 +186,7 @@ class Dashboard:
             respond_json(request, {"nodes": await cluster.restart(model)})
 
     async def _rollback(self, request: Request, model: str) -> None:
-        """The page names the version that its user has confirmed, so two users who roll back at
+        """Roll back to the version that the user has confirmed, so that two users who click at
         once do not go back twice."""
         async with self._clients.cluster_of(await self._viewers.user(request, Role.USER)) as cluster:
             respond_json(request, await cluster.rollback(model, _number("to", query_of(request).get("to", ""))))

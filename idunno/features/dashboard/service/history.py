@@ -65,7 +65,8 @@ class History:
         """Requests by model, at the last poll."""
         self._began_s, self._counted_queries = now_s(), 0
         self._polls: deque[tuple[float, dict[str, Traffic]]] = deque([(self._began_s, {})], maxlen=64)
-        self._minute: deque[dict[str, Traffic]] = deque([{}], maxlen=MINUTE_S // FINE_STEP_S + 1)  # totals
+        self._minute: deque[dict[str, Traffic]] = deque([{}], maxlen=MINUTE_S // FINE_STEP_S + 1)
+        """The totals at the end of each fine step of the last minute."""
         self._is_read = self._is_dirty = False
         server.register(STEP, self._step)
 

@@ -105,8 +105,10 @@ class Rows:
     ) -> list[ModelRow]:
         """`rates`: those of jobs."""
         machine, rows = self._machine, []
-        loaded, issues = defaultdict[str, list[str]](list), defaultdict[str, list[Attention]](list)
-        traffic, minutes = defaultdict[str, list[Traffic]](list), defaultdict[str, list[Traffic]](list)
+        loaded = defaultdict[str, list[str]](list)
+        issues = defaultdict[str, list[Attention]](list)
+        traffic = defaultdict[str, list[Traffic]](list)  # each node's last seconds
+        minutes = defaultdict[str, list[Traffic]](list)  # each node's last minute
         waiting, memory, restarts = Counter[str](), Counter[str](), Counter[str]()
         for problem in problems:
             issues[problem.model].append(problem)
@@ -116,7 +118,7 @@ class Rows:
                 loaded[model].append(name)
             for model, part in reported.traffic.items():
                 traffic[model].append(part)
-            for model, part in (reported.minute or reported.traffic).items():
+            for model, part in (reported.minute or reported.traffic).items():  # 0.4.0 reports no minute
                 minutes[model].append(part)
             for model, usage in reported.usage.items():
                 memory[model] += usage.memory_bytes

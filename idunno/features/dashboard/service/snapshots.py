@@ -117,6 +117,7 @@ class Snapshots:
             return self._latest
 
     async def _shown_to(self, viewer: Actor) -> Snapshot:
+        """The latest snapshot for a viewer. Problems are folded last, to keep their reasons."""
         shown = seen_by(viewer, await self.latest())
         return msgspec.structs.replace(shown, attention=shortened(shown.attention))
 
@@ -218,7 +219,8 @@ class Snapshots:
         requests = max(2, 2 * REQUESTS_SHOWN // nodes)
         seconds, after = SHOWN_S, 0
         if (kept := self._reports.get(name)) is not None:
-            seconds, after = loop_s - kept[0] + TIMEOUT_S, kept[1].newest if kept[0] > loop_s - LATE_S else 0
+            seconds = loop_s - kept[0] + TIMEOUT_S
+            after = kept[1].newest if kept[0] > loop_s - LATE_S else 0
         asked = AskVitals(seconds, after, requests, max(self._fine.get(name, ()), default=0))
         return await self._peers.to(node).call(VITALS, asked, timeout_s=TIMEOUT_S)
 

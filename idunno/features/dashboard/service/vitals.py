@@ -81,7 +81,8 @@ class VitalsService:
         requests = []
         if traffic or not asked.after:
             requests = await self._stats.requests(after=asked.after, limit=min(asked.requests, REQUESTS_MAX))
-        step, first = int(self._now_s() // STEP_S), asked.fine_from
+        step = int(self._now_s() // STEP_S)
+        first = asked.fine_from
         return Vitals(
             load=round(platform.load(), 2),
             cores=platform.cores,

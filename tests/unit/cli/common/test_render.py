@@ -144,6 +144,12 @@ def test_columns_that_a_table_does_not_have_may_be_named(monkeypatch: pytest.Mon
     assert "n1" in "".join(lines)
 
 
+def test_a_column_that_is_left_out_is_named_unless_it_is_empty(monkeypatch, capsys) -> None:
+    shown(monkeypatch, 40, ["job", "key", "detail"], [[JOB, None, "x" * 30]], spare=["key", "detail"])
+    said = capsys.readouterr().err
+    assert ("detail" in said, "key" in said) == (True, False)
+
+
 def test_a_missing_reason_is_not_written_below_the_table(monkeypatch: pytest.MonkeyPatch) -> None:
     rows: list[list[object]] = [[JOB, None], ["other", WAITS]]
     lines = shown(monkeypatch, 60, ["job", "reason"], rows, spare=["reason"], reason="reason")
