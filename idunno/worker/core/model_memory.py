@@ -29,6 +29,8 @@ from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_mem
 
 NEED_STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""
+MEASURED_MAX: Final = 10_000
+"""Versions whose measured need is kept. An older one is estimated when it is assigned again."""
 ONLINE_MS: Final = 1_000
 """A model that served an online request this recently counts as having tasks."""
 REQUEST_WAIT_MS: Final = 1_000
@@ -280,6 +282,8 @@ class ModelMemory:
             return
         model.need, model.is_measured = need, True
         self._measured_needs[key] = need
+        if len(self._measured_needs) > MEASURED_MAX:
+            del self._measured_needs[next(iter(self._measured_needs))]
 
     def record_gpu_use(self, key: Key, use: DeviceUse) -> DeviceUse:
         """Returns it with the memory that the model counts as. That never falls below the estimate,

@@ -47,6 +47,8 @@ DEFER_MS: Final = 500
 """How long tasks are left to workers that have the model loaded. These poll within 0.25 s, unless
 their tasks are long."""
 LONG_AGO_MS: Final = 1_000_000
+MEASURED_MAX: Final = 10_000
+"""Versions whose measurements are kept. One that is still loaded is reported again."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -138,6 +140,8 @@ class ModelSwitching:
             return
         worker = self._workers.setdefault(node, _Worker(now_ms - LONG_AGO_MS))
         self._measured.update(((one.model, one.version), one) for one in loaded)
+        while len(self._measured) > MEASURED_MAX:
+            del self._measured[next(iter(self._measured))]
         reported = {(one.model, one.version) for one in loaded if not one.is_gone}
         now_used = dict.fromkeys(worker.held.union(held), now_ms)
         used_ms = {key: now_used.get(key) or worker.used_ms.get(key, 0) for key in reported.union(held)}

@@ -10,6 +10,7 @@ import pytest
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
+from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch import model_turns
 from idunno.scheduler.core.dispatch.fairness import FairClock
 from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
@@ -219,3 +220,11 @@ def test_a_model_with_cheap_queries_waits_seconds_for_its_next_task_beside_an_ex
     world.run(90_000)
     assert world.left["many"] == 0
     assert world.rates(0, 90_000)["dear"] > 0.95 * 200
+
+
+def test_only_recent_versions_keep_their_measurements(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(model_turns, "MEASURED_MAX", 2)
+    switching = ModelSwitching(FairClock(), lambda _: 0, lambda *_: 0)
+    for version in (1, 2, 3):
+        switching.on_poll(NodeId("n1"), [LoadedModel("a", version, 1, 1, query_us=7)], (), 0, memory=9, room=8)
+    assert [switching.query_us("a", version) for version in (1, 2, 3)] == [0, 7, 7]

@@ -185,3 +185,15 @@ def test_a_model_that_was_asked_once_does_not_keep_others_waiting_for_its_whole_
     for asked_ms, again_ms in ((100, 1_100), (1_000, 2_000), (9_500, 10_000)):
         made.on_request_served(key("a"), asked_ms)
         assert made.make_room(key("b"), asked_ms + 100, PLENTY) == Step(again_ms=again_ms)
+
+
+def test_only_recent_versions_keep_their_measured_need(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("idunno.worker.core.model_memory.MEASURED_MAX", 2)
+    made, keys = memory(PLENTY), [("a", version) for version in (1, 2, 3)]
+    for one in keys:
+        made.hold(one, 0)
+        made.record_memory(one, GB)
+        made.drop(one)
+    for one in keys:
+        made.hold(one, 0)
+    assert [made.models[one].is_measured for one in keys] == [False, True, True]
