@@ -22,10 +22,10 @@ from pathlib import Path
 from statistics import median
 
 from online_load import DIGITS, PATH, ROOT, HttpCluster, Target, in_turn
-from tests.integration.features.notify.servers import serving
 
 from tests.cluster.harness import CommandFailed, until
 from tests.cluster.membership import incidents
+from tests.integration.features.notify.servers import serving
 
 ROW = b'[{"x": 271828}]'
 BAD_BODIES = (b'[{"x": "none"}]', b'[{"y": 1}]', b"{", b"")

@@ -18,10 +18,8 @@ from ssl import SSLContext
 import msgspec
 
 from idunno.base.disk import Disk
-from idunno.base.errors import Conflict
 from idunno.base.garbage import lasting
 from idunno.base.open_files import shortage
-from idunno.base.version import REPLACED, is_replaced
 from idunno.coordinator.api import Succession
 from idunno.features.doctor.core.findings import Facts
 from idunno.features.gpus.core.devices import Gpu
@@ -159,8 +157,6 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
     certificate, key = str(directory / "node.pem"), str(directory / "node.key")
 
     def examine() -> Facts:
-        if is_replaced():
-            raise Conflict(f"restart node {config.name}: {REPLACED}")
         from idunno.node.directory import examination  # slow to import, and rarely needed
 
         return examination.examine(directory, config)

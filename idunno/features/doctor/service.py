@@ -18,8 +18,7 @@ from idunno.base.os_errors import reason
 from idunno.base.version import REPLACED
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.doctor.api import CHECK, Finding, Findings
-from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines
-from idunno.features.doctor.core.zones import of_zones
+from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines, of_zones
 from idunno.membership.core.messages import MemberView
 from idunno.membership.detector import split_address
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
@@ -208,7 +207,9 @@ def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], 
         text = f"no node reaches it at {member.address}: {next(iter(results.values()))}"
         step = (
             "start it, or run `idunno doctor --cluster DIR` on its machine; if it runs, open its port for TCP and UDP"
-        ) + (f"; {WHEN_MOVED}" if len(results) == 1 else "")
+        )
+        if len(results) == 1:  # this node reaches no other
+            step += f"; {WHEN_MOVED}"
     elif len(reaching) < len(results):
         blocked = next(source for source, why in results.items() if why)
         text = f"{reaching[0]} reaches it at {member.address} over TCP, but {blocked} does not: {results[blocked]}"

@@ -19,7 +19,6 @@ from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.examination import examine
 from idunno.node.directory.holder import find_holder, has_died
 from idunno.node.directory.identity import UP_FILE, check_settled, load_identity, load_peers, load_secrets
-from idunno.node.directory.owner import check_readable
 from idunno.node.members.self_fencing import has_left
 
 
@@ -34,11 +33,10 @@ def check_directory(directory: Path, *, cluster_answers: bool) -> list[Finding]:
     own: set[str] = set()
     others: dict[str, MemberAddress] = {}
     for node in nodes:
+        runs = find_holder(node) is not None
+        if runs and cluster_answers:
+            continue
         try:
-            check_readable(node)
-            runs = find_holder(node) is not None
-            if runs and cluster_answers:
-                continue
             config = load_config(node)
             check_settled(node)
             own.add(load_identity(node).node)

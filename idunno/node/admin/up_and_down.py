@@ -49,8 +49,7 @@ from idunno.node.directory.config import (
     parse_address,
 )
 from idunno.node.directory.holder import ELSEWHERE, find_holder, signal_holder
-from idunno.node.directory.identity import BOOT_FILE, UP_FILE, load_identity, running_pid
-from idunno.node.directory.owner import check_owner
+from idunno.node.directory.identity import BOOT_FILE, UP_FILE, check_owner, load_identity, running_pid
 from idunno.node.members.recovered_cluster import load_succession
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async

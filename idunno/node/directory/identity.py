@@ -12,20 +12,20 @@ import fcntl
 import os
 import re
 import secrets
+import shlex
 import time
 from pathlib import Path
 from typing import IO, Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, Corrupt, Incompatible
+from idunno.base.errors import Conflict, Corrupt, Incompatible, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import naming
 from idunno.consensus.storage.disk_reserve import LEAST_BYTES, RESERVE_PATH
 from idunno.coordinator.api import MemberAddress
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig, no_node, save_config
 from idunno.node.directory.holder import ELSEWHERE, PID_FILE, find_holder
-from idunno.node.directory.owner import check_owner
 from idunno.node.system.disk import replace_file
 
 FORMAT: Final = 1
@@ -89,8 +89,24 @@ def check_empty(directory: Path) -> None:
         )
 
 
+def check_owner(directory: Path) -> None:
+    """Call this before writing into a node's directory. Raises PermissionDenied."""
+    # Root may have made its own node in another user's folder, such as a container's volume.
+    owner = next((path.stat().st_uid for path in (directory / IDENTITY_FILE, directory) if path.exists()), 0)
+    if owner and os.geteuid() == 0:
+        raise PermissionDenied(
+            f"{directory} belongs to user id {owner}, who could not read the files that root writes there: "
+            f"run this with `sudo -u '#{owner}'`, or first `chown -R root {shlex.quote(str(directory))}`"
+        )
+
+
 def check_settled(directory: Path) -> None:
-    """Raises Conflict while the directory is changing its identity."""
+    """Raises PermissionDenied if another user ran the node; Conflict during a recovery."""
+    if (boot := directory / BOOT_FILE).exists() and not os.access(boot, os.R_OK):
+        raise PermissionDenied(
+            f"user id {boot.stat().st_uid} has run the node of {directory}, and you cannot read its files: "
+            f"run this as that user, or `sudo chown -R {os.geteuid()} {shlex.quote(str(directory))}`"
+        )
     if (directory / DECIDED).exists():
         raise Conflict(
             f"a change of the identity of {directory} was interrupted; `idunno recover --dir {directory}` finishes it"

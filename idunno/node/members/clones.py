@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, Unauthenticated, Unavailable
+from idunno.base.errors import IdunnoError, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MemberAddress
 from idunno.coordinator.messages import KNOWS
@@ -32,6 +32,8 @@ LISTED_S: Final = 600.0
 
 
 class NodeAddress(msgspec.Struct, frozen=True):
+    """The address that one process of a node advertises."""
+
     address: str
 
 
@@ -62,6 +64,7 @@ class CloneGuard:
         return original
 
     async def _find(self, me: NodeId, members: list[MemberAddress], here: NodeAddress) -> str:
+        """Try this node's last address, then take the first response of another member."""
         for member in members:
             if member.node == me and await self._ask(member, KNOWS, Empty()) is not None:
                 return member.address
@@ -79,15 +82,11 @@ class CloneGuard:
 
     async def _ask(self, member: MemberAddress, method: Method[Q, A], request: Q) -> A | None:
         """None if the call fails. The pool would back off, and never dial this node itself."""
-
-        def expect(fingerprint: bytes) -> None:
-            if fingerprint != member.fingerprint:
-                raise Unauthenticated(f"another node than {member.name} listens at {member.address}")
-
         try:
-            connection = await connect_tcp(*parse_address(member.address), self._tls, expect=expect, timeout_s=ASK_S)
+            connection = await connect_tcp(*parse_address(member.address), self._tls, timeout_s=ASK_S)
             try:
-                return await connection.call(method, request, timeout_s=ASK_S)
+                is_member = connection.fingerprint == member.fingerprint  # another may have its address now
+                return await connection.call(method, request, timeout_s=ASK_S) if is_member else None
             finally:
                 await connection.close()
         except IdunnoError as error:
@@ -103,8 +102,7 @@ class CloneGuard:
         return NodeAddress("")
 
     async def _on_report(self, call: Call[NodeAddress]) -> Empty:
-        if (node := call.peer.node) is None:
-            raise Conflict("only nodes may send this notice")
+        node = NodeId(call.peer.actor.name)
         log.warning("a copy of a node was refused", extra={"node_id": node, "address": call.request.address})
         self._refused[node] = call.request.address, asyncio.get_running_loop().time()
         return Empty()

@@ -73,7 +73,8 @@ class DumpService:
         sources: Mapping[str, Callable[[], Any]],
     ) -> None:
         self._name, self._machine, self._disk, self._peers = name, cluster.machine, disk, peers
-        self._cluster, self._others, self._sources = cluster, others, sources
+        self._cluster = cluster
+        self._others, self._sources = others, sources
         self._running = 0
         registrar.register(DUMP, self._dump)
 

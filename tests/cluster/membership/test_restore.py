@@ -48,7 +48,7 @@ def test_a_backup_is_restored_into_a_new_cluster_and_the_old_node_brings_the_blo
             cluster.command("recover", "--yes", "--dir", str(tmp_path / "copy"))
         again = cluster.json("snapshot", str(backup), *keys, where=str(old))  # the token is in it
         assert again["index"] > taken["index"]
-    with pytest.raises(CommandFailed, match="not empty: it has 3 versions of files"):
+    with pytest.raises(CommandFailed, match="not empty: it has 4 versions of files"):
         cluster.command("restore", str(backup), where=str(old))
 
     made = cluster.json("restore", str(backup), *keys, "--dir", str(new), "--listen", addresses[1])

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from idunno.features.doctor.core.zones import of_zones
+from idunno.features.doctor.core.findings import of_zones
 from idunno.node.members.clones import LISTED_S, CloneGuard
 from idunno.node.node import Node
 from tests.simulation.fakes.disk import Inode

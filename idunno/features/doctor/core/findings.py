@@ -4,7 +4,7 @@
 # Rule 2: a check that finds nothing gives one line for all machines, with the worst value.
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from statistics import median_low
 from typing import Final, NamedTuple
@@ -13,6 +13,7 @@ import msgspec
 
 from idunno.base.disk import Space
 from idunno.base.text import some_of
+from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.versions import of_versions
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS
@@ -184,6 +185,20 @@ def _certificates(one: Facts) -> Iterator[Finding]:
     if (days := one.http_certificate_days) is not None and days < RENEW_DAYS:
         level, when = ("problem", "has expired") if days <= 0 else ("warning", f"expires in {days:.0f} days")
         yield Finding("certificates", level, f"its HTTP certificate {when}", RENEW_STEP, one.node)
+
+
+def of_zones(nodes: Sequence[NodeRecord]) -> list[Finding]:
+    """Nothing for a single node, or a cluster without zones."""
+    voters = Counter(node.zone for node in nodes if node.voter)
+    if len(nodes) < 2 or not voters or not any(node.zone for node in nodes):
+        return []
+    zone, count = voters.most_common(1)[0]
+    if 2 * count < voters.total():
+        return [Finding("zones", "ok", "the quorum survives the loss of any one zone")]
+    where = f"are in zone {zone}" if zone else "have no zone"
+    text = f"{count} of {voters.total()} voters {where}: if they fail together, there is no quorum"
+    step = "run nodes evenly in at least three zones (`zone` in node.toml); the voters follow by themselves"
+    return [Finding("zones", "warning", text, step)]
 
 
 def of_clocks(clocks: Mapping[str, Clock]) -> list[Finding]:

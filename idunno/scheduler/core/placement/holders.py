@@ -21,15 +21,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
 from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRecord, WorkerRecord
-from idunno.scheduler.core.placement.zones import ZoneOf, spread
 
+ZoneOf: TypeAlias = Callable[[NodeId], str]
 FEW_NODES: Final = 5
 """With at least this many nodes the scheduler does no work for models, because four other nodes are
 left for that."""
@@ -61,6 +61,16 @@ def workers_wanted(wanted: int, workers_min: int, workers_max: int, nodes: int) 
     """How many workers a model gets: `wanted`, or else all `nodes`, within its limits."""
     count = max(wanted or nodes, workers_min)
     return max(1, min(count, workers_max) if workers_max else count)
+
+
+def spread(nodes: Iterable[NodeId], zone: ZoneOf, beside: Iterable[NodeId] = ()) -> list[NodeId]:
+    """Each next node is in the zone that has fewest so far, counting `beside`. Ties keep their
+    order."""
+    counts, turns = Counter(map(zone, beside)), dict[NodeId, int]()
+    for node in nodes:
+        turns[node] = counts[zone(node)]
+        counts[zone(node)] += 1
+    return sorted(turns, key=turns.__getitem__)
 
 
 def first_workers(wanted: int, nodes: list[NodeId], load: Mapping[NodeId, int], zone: ZoneOf) -> tuple[NodeId, ...]:

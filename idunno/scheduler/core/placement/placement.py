@@ -29,8 +29,8 @@ from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.rates import WINDOW_MS
 from idunno.scheduler.core.placement.demand import RECENT_MS, Key, Use
 from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
+from idunno.scheduler.core.placement.holders import spread
 from idunno.scheduler.core.placement.load_costs import RESIDENCY_LOADS, format_size
-from idunno.scheduler.core.placement.zones import spread
 
 HIGH_LOAD: Final = 0.7
 """The utilization of a process above which a version grows, because queues then grow fast."""

@@ -6,8 +6,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import PermissionDenied
-from idunno.node.directory.identity import DirectoryLock, check_empty
-from idunno.node.directory.owner import check_owner
+from idunno.node.directory.identity import DirectoryLock, check_empty, check_owner
 
 
 @pytest.mark.parametrize("write", [check_empty, lambda directory: DirectoryLock(directory).take()])
