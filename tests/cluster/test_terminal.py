@@ -161,6 +161,7 @@ EMPTY = [
     fails("app set chain echo", "echo"),
     fails("predict echo hello", "echo"),
     fails("logs --model echo", "echo"),
+    fails("restart echo", "echo"),
     fails("drift echo", "echo"),
     fails("track echo regression", "echo"),
     fails("feedback echo labels.csv", "echo"),
