@@ -18,6 +18,7 @@ from idunno.base.errors import IdunnoError
 from idunno.client.admin.backups import Backups
 from idunno.client.admin.dumps import Dumps
 from idunno.client.admin.operations import Operations
+from idunno.client.admin.scheduling import SchedulerReports
 from idunno.client.connection.base import Deadline
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
@@ -59,6 +60,7 @@ class Cluster(
     Files,
     Folders,
     Models,
+    SchedulerReports,
     Signatures,
     Applications,
     Predictions,

@@ -34,10 +34,10 @@ from idunno.features.tracing.service.export import export_traces
 from idunno.grep.copy_sender import CopySender
 from idunno.membership.core.events import Changed
 from idunno.membership.core.messages import State
+from idunno.node.admin_parts import AdminParts
 from idunno.node.directory.config import NodeConfig, parse_address
 from idunno.node.members.discovery import MEET_S, ask_seed, ask_until_answered, meet_newcomers
 from idunno.node.members.introduction import REFUSALS, catch_up, introduce
-from idunno.node.parts import Parts
 from idunno.node.platform import Platform
 from idunno.node.stop_steps import STEP_S, StopSteps
 from idunno.wire.calls import Call, Empty, Lane
@@ -54,7 +54,7 @@ KEEP_CONNECTED_S: Final = 0.5
 tried less often (peers.py)."""
 
 
-class Node(Parts):
+class Node(AdminParts):
     """One node. `platform` is its environment. Call `start`, then `stop`."""
 
     def __init__(self, config: NodeConfig, platform: Platform, seed: str | None = None) -> None:

@@ -1,10 +1,9 @@
-# The composition root. It builds every part of a node and injects its dependencies. Nothing runs
-# yet: node.py starts them.
+# The composition root. It builds the parts of a node and injects their dependencies;
+# admin_parts.py adds those that watch them. Nothing runs yet: node.py starts them.
 from __future__ import annotations
 
 import asyncio
 import logging
-from dataclasses import asdict
 from functools import partial
 from typing import Final
 
@@ -27,7 +26,6 @@ from idunno.coordinator.service import CoordinatorService
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, Effect, ModelChanged
 from idunno.features.accuracy.service.service import AccuracyService
-from idunno.features.audit.service import AuditService
 from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
 from idunno.features.dashboard.service.service import DashboardService
@@ -35,20 +33,13 @@ from idunno.features.datasets.service.inspector import Inspector
 from idunno.features.datasets.service.run import Runs
 from idunno.features.datasets.service.service import DatasetService
 from idunno.features.datasets.service.source import Inspectors
-from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.execution.service import serve_parts
-from idunno.features.gpus.service.checks import GpuChecks
 from idunno.features.gpus.service.uses import DeviceUses
-from idunno.features.health.service.exchange import HealthExchange
-from idunno.features.health.service.own_report import OwnReport
 from idunno.features.locations.service.service import LocationService
 from idunno.features.machines.api import Resources, checked_labels
 from idunno.features.model_logs.service import ModelLogService
-from idunno.features.network.service import NetworkService
 from idunno.features.notebook.service import ExampleService
-from idunno.features.notify.service import Notifier
-from idunno.features.owners.service import OwnerService
 from idunno.features.pipelines.service.stages import Directors
 from idunno.features.pipelines.service.tasks import new_task
 from idunno.features.replay.service import ReplayService
@@ -56,7 +47,6 @@ from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.secrets.service.handlers import SecretService
 from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.features.streams.service.handlers import StreamService
-from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
@@ -76,11 +66,7 @@ from idunno.node.members.self_fencing import SelfFencing
 from idunno.node.members.stalled_followers import StalledFollowers
 from idunno.node.platform import Platform
 from idunno.node.services.address_check import AddressCheck
-from idunno.node.services.backup import BackupService
-from idunno.node.services.clock import ClockService
-from idunno.node.services.dump import DumpService, consensus_state, software, work_in_progress
 from idunno.node.services.model_setups import ModelSetups
-from idunno.node.services.status import StatusService
 from idunno.node.services.user_code import UserCode
 from idunno.node.services.worker_check import WorkerCheck
 from idunno.node.system.clocks import Clocks
@@ -390,8 +376,6 @@ class Parts:
             on_removed=self.fencing.on_removed,
             fail=self.fail,
         )
-        self._make_services()
-        self._make_diagnosis()
 
     def _make_datasets(self, files: FileClient) -> None:
         platform, coordinator = self.platform, self.coordinator
@@ -422,123 +406,6 @@ class Parts:
             now_ms=self.clocks.now_ms,
             datasets=self.datasets,
         )
-
-    def _make_services(self) -> None:
-        """The administrative services."""
-        platform, name = self.platform, self.config.name
-        ClockService(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
-        NetworkService(self.coordinator, self.server)
-        OwnerService(self.coordinator, self.server, self.schedules)
-        AuditService(self.coordinator, self.server, self.schedules.owners)
-        BackupService(
-            self.coordinator,
-            self.peers,
-            self.server,
-            self.small,
-            self.small_copies.fetch,
-            ca_pem=platform.secrets.ca_pem,
-            secrets_key=self.secret_keys.for_backup,
-            ca_key_pem=lambda: self.keys.ca_key_pem,
-        )
-        report = OwnReport(name, platform, self.proofs, None if self.serving is None else self.serving.gateway)
-        self.health = HealthExchange(
-            report, self.driver, self.peers, self.server, self.membership.view, self.clocks.now_ms
-        )
-        statuses = StatusService(
-            name,
-            self.machine,
-            self.driver,
-            self.membership,
-            self.known,
-            self.peers,
-            self.server,
-            files=self.files.leading,
-            scheduler=self.scheduler,
-            health=self.health,
-            clones=self.clones.refused,
-            now_ms=self.clocks.now_ms,
-            shortage=platform.shortage,
-            clock_problem=self.clocks.problem,
-            loop_late=self.loop_delay.counts,
-            http=None if self.serving is None else self.serving.http.add_to,
-            http_warnings=list if self.serving is None else self.serving.warnings,
-            streams=self.streams,
-            schedules=self.schedules,
-        )
-        self.notifier = Notifier(
-            platform, self.coordinator, self.server, self.secret_keys, statuses, self.membership, self.known
-        )
-        if self.serving is not None:
-            self.dashboard = DashboardService(
-                name,
-                platform,
-                self.coordinator,
-                self.applier,
-                statuses,
-                self.serving,
-                self.peers,
-                self.server,
-                now_ms=self.clocks.now_ms,
-                task_times=self.agent.task_times,
-                usage=self.agent.model_usage,
-                blocks=self.blocks.__len__,
-                gossip=lambda: self.membership.counters,
-                schedules=self.schedules,
-            )
-        DumpService(
-            name,
-            self.coordinator,
-            self.disk,
-            self.peers,
-            self.server,
-            others=lambda: {member.node: member.name for member in self.known.members() if member.node != self.me},
-            sources={
-                "status": statuses.own_status,
-                "members": statuses.own_members,
-                "events": statuses.own_events,
-                "raft": lambda: consensus_state(self.driver, self.machine.roster),
-                "queues": lambda: work_in_progress(
-                    self.server, self.scheduler, self.small, self.blocks, self.membership
-                ),
-                "config": lambda: asdict(self.config),
-                "version": lambda: software(self.me, self.boot, platform.now_ms()),
-            },
-        )
-
-    def _make_diagnosis(self) -> None:
-        platform, members = self.platform, self.membership.view
-        self.traces = TraceService(
-            self.config.name,
-            self.server,
-            self.peers,
-            members,
-            self.machine,
-            read=self.coordinator.read,
-            tasks=self.agent.task_times,
-            requests=None if self.serving is None else self.serving.stats.requests,
-            now_ms=platform.now_ms,
-        )
-        if (examine := platform.examine) is not None:
-            self.membership.overhear = DoctorService(
-                self.server,
-                self.peers,
-                members,
-                self.me,
-                examine=lambda: platform.offload(examine),
-                roster=lambda: self.machine.roster,
-                now_ms=platform.now_ms,
-                random_bytes=platform.random_bytes,
-                probe_http=None if self.serving is None else self.serving.probe,
-            ).on_datagram
-            GpuChecks(
-                self.config.name,
-                platform.discovered,
-                platform.spawn_runner,
-                self.peers,
-                self.server,
-                live_nodes=lambda: [member.node for member in members() if member.state in ("active", "suspicious")],
-                unconfined=self.user_code.of_models.unconfined,
-            )
 
     def _make_files(self) -> None:
         sdfs = SdfsConfig(

@@ -9,10 +9,10 @@ from idunno.features.durable.routes import DurableRoutes
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import UserClients, no_node
 from idunno.gateway.access.core.keys import Keys
-from idunno.gateway.http.connection import Site
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.router import Router
+from idunno.gateway.http.site import Site
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.oip.routes import read_here
 from idunno.gateway.server import own_routes

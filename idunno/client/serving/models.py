@@ -10,8 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
-
 from idunno.base.errors import (
     Conflict,
     DeadlineExceeded,
@@ -44,7 +42,6 @@ from idunno.client.serving.signatures import (
 )
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_with
-from idunno.coordinator.api import STATUS, Status
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
@@ -74,32 +71,22 @@ from idunno.scheduler.api.applications import (
     Removal,
 )
 from idunno.scheduler.api.calls import (
-    ASSIGNMENTS,
     BATCH_SIZE,
     DEPLOY,
     DEPLOY_GUARDED,
-    EXPLAIN,
     GET_MODEL,
     MODELS,
-    RATES,
     ROLLBACK,
-    TIMES,
     UNDEPLOY,
     VERSIONS,
     BatchSize,
     ByModel,
     DeployModel,
-    Explain,
-    Explanation,
     GetModel,
-    ListAssignments,
     ListModels,
     ModelInfo,
-    Rates,
     RollbackModel,
-    Times,
     UndeployModel,
-    WorkerRow,
 )
 from idunno.scheduler.api.setup import RESTART, RESTART_S
 from idunno.wire.calls import Empty
@@ -611,47 +598,6 @@ class Models(Base):
         >>> await cluster.batch_size("digits", 64)
         """
         return await self._call(BATCH_SIZE, BatchSize(model, batch_size, new_request()))
-
-    async def rates(self) -> Rates:
-        """Return each model's queries per second over the last 10 s.
-
-        While models take turns in memory, their rates are over `window_s`, up to a minute.
-
-        >>> {row.model: row.rate for row in (await cluster.rates()).models}
-        """
-        return await self._call(RATES, Empty())
-
-    async def times(self, model: str) -> Times:
-        """Return the seconds that a model takes per row: mean, median and percentiles.
-
-        >>> (await cluster.times("digits")).p95
-        """
-        return await self._call(TIMES, ByModel(model))
-
-    async def assignments(self) -> list[WorkerRow]:
-        """List the workers by name, with their models and the task that each works on.
-
-        >>> await cluster.assignments()
-        """
-        found: list[WorkerRow] = []
-        while True:
-            response = await self._call(ASSIGNMENTS, ListAssignments(found[-1].node if found else ""))
-            found += response.workers
-            if not response.more or not response.workers:
-                return found
-
-    async def explain(self, what: str) -> Explanation:
-        """Return the recent decisions about a model, job or node, its problems, and what it awaits.
-
-        `what` is its name or id. Raises NotFound.
-
-        >>> (await cluster.explain("digits")).waits_for
-        """
-        explanation = await self._call(EXPLAIN, Explain(what))
-        problems = (await self._call(STATUS, Status(every_problem=True))).attention
-        return msgspec.structs.replace(
-            explanation, attention=[one for one in problems if what in (one.model, one.node)]
-        )
 
 
 def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:

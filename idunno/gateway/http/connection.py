@@ -14,19 +14,17 @@ import logging
 import re
 import socket
 import struct
-import time
-from collections import Counter, deque
-from collections.abc import Callable
+from collections import deque
 from contextlib import suppress
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 import httptools
 
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, InternalError, InvalidArgument, TooLarge
 from idunno.gateway.http import config, cors
 from idunno.gateway.http.errors import HeadTooLarge, TooSlow
-from idunno.gateway.http.memory import Memory
-from idunno.gateway.http.request import JSON, REASONS, Handler, Request, Router, Siblings, refusal
+from idunno.gateway.http.request import JSON, REASONS, Handler, Request, Siblings
+from idunno.gateway.http.site import Site
 from idunno.gateway.http.uploads import BUFFER_BYTES, Upload
 
 log: Final = logging.getLogger(__name__)
@@ -52,37 +50,6 @@ class Head(NamedTuple):
     handler: Handler
     body_size: int
     siblings: Siblings
-
-
-class Site:
-    """What all connections of a server share."""
-
-    def __init__(self, router: Router, memory: Memory, clock: Callable[[], float] = time.monotonic) -> None:
-        self.router, self.memory, self.clock = router, memory, clock
-        self.connections: set[Connection] = set()
-        self.connections_max = 0
-        self.errors = Counter[int]()  # responses, by their status
-        self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
-        # A prefix of paths with errors of their own, which have further headers.
-        self.below: tuple[bytes, Callable[[Request, IdunnoError], tuple[int, bytes, bytes, bytes]]] | None = None
-        self.upload_path: bytes | None = None  # its handler reads a large POST while it arrives, and limits it
-        self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
-        self.origins: frozenset[bytes] = frozenset()  # whose pages may read responses
-        self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
-        self.siblings: dict[bytes, Siblings] = {}  # of those heads, by their bytes without Content-Length
-        self.needs_key = False  # other machines reach it, over TLS or through a proxy
-        self.is_public = False  # strangers may send bodies, so no memory is reserved for what they only announce
-        self.problem, self.has_quorum = "", True  # as in the node's Readiness
-        self.is_unready = False  # the node stops soon: all is served, but no connection is kept alive
-        self.is_stopping = False  # no connection is accepted any more
-        self.drained = asyncio.Event()  # set when a stopping server has no connection left
-        self.set_time(0.0, "")
-
-    def set_time(self, now: float, date: str) -> None:
-        """`now`: the loop's time, accurate to SWEEP_S. `date`: the Date header."""
-        self.now, self.date = now, b"date: %b\r\n" % date.encode()
-        self.common = b"x-content-type-options: nosniff\r\n" + self.date
-        self.ok_prefix = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%bcontent-length: " % (JSON, self.common)
 
 
 class Connection(asyncio.Protocol):

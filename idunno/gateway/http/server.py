@@ -11,9 +11,10 @@ from typing import Any, Final
 
 from idunno.gateway.control.messages import Readiness
 from idunno.gateway.http import config
-from idunno.gateway.http.connection import Connection, Site
+from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import Router
+from idunno.gateway.http.site import Site
 
 BACKLOG: Final = 1024
 ACCEPTORS: Final = 8

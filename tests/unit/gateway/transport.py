@@ -3,9 +3,10 @@ from __future__ import annotations
 
 import asyncio
 
-from idunno.gateway.http.connection import Connection, Site
+from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import Request
+from idunno.gateway.http.site import Site
 
 
 class Transport(asyncio.Transport):

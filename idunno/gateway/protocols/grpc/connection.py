@@ -32,9 +32,10 @@ from idunno.base.errors import (
     TooLarge,
 )
 from idunno.gateway.http import config
-from idunno.gateway.http.connection import Connection, Site
+from idunno.gateway.http.connection import Connection
 from idunno.gateway.http.errors import TooSlow, Unsupported
 from idunno.gateway.http.request import Request
+from idunno.gateway.http.site import Site
 from idunno.gateway.protocols.grpc.messages import CALLS, INFERENCE, SERVICES
 
 STATUSES: Final = {400: 3, 401: 16, 403: 7, 404: 5, 408: 4, 409: 10, 413: 8, 429: 8, 501: 12, 503: 14, 504: 4}

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument, NotFound
 from idunno.gateway.http import config
-from idunno.gateway.http.connection import Site
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import Handler, Request
+from idunno.gateway.http.site import Site
 from tests.support.seeds import examples
 from tests.unit.gateway.transport import Client
 

@@ -1,0 +1,146 @@
+# Builds the services with which people watch and administer a node. No other part depends on them.
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from idunno.features.audit.service import AuditService
+from idunno.features.dashboard.service.service import DashboardService
+from idunno.features.doctor.service import DoctorService
+from idunno.features.gpus.service.checks import GpuChecks
+from idunno.features.health.service.exchange import HealthExchange
+from idunno.features.health.service.own_report import OwnReport
+from idunno.features.network.service import NetworkService
+from idunno.features.notify.service import Notifier
+from idunno.features.owners.service import OwnerService
+from idunno.features.tracing.service.traces import TraceService
+from idunno.node.parts import Parts
+from idunno.node.services.backup import BackupService
+from idunno.node.services.clock import ClockService
+from idunno.node.services.dump import DumpService, consensus_state, software, work_in_progress
+from idunno.node.services.status import StatusService
+
+
+class AdminParts(Parts):
+    """A node's parts, with status, health, notifications, backups and diagnosis."""
+
+    def _make(self) -> None:
+        super()._make()
+        self._make_services()
+        self._make_diagnosis()
+
+    def _make_services(self) -> None:
+        """The administrative services."""
+        platform, name = self.platform, self.config.name
+        ClockService(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
+        NetworkService(self.coordinator, self.server)
+        OwnerService(self.coordinator, self.server, self.schedules)
+        AuditService(self.coordinator, self.server, self.schedules.owners)
+        BackupService(
+            self.coordinator,
+            self.peers,
+            self.server,
+            self.small,
+            self.small_copies.fetch,
+            ca_pem=platform.secrets.ca_pem,
+            secrets_key=self.secret_keys.for_backup,
+            ca_key_pem=lambda: self.keys.ca_key_pem,
+        )
+        report = OwnReport(name, platform, self.proofs, None if self.serving is None else self.serving.gateway)
+        self.health = HealthExchange(
+            report, self.driver, self.peers, self.server, self.membership.view, self.clocks.now_ms
+        )
+        statuses = StatusService(
+            name,
+            self.machine,
+            self.driver,
+            self.membership,
+            self.known,
+            self.peers,
+            self.server,
+            files=self.files.leading,
+            scheduler=self.scheduler,
+            health=self.health,
+            clones=self.clones.refused,
+            now_ms=self.clocks.now_ms,
+            shortage=platform.shortage,
+            clock_problem=self.clocks.problem,
+            loop_late=self.loop_delay.counts,
+            http=None if self.serving is None else self.serving.http.add_to,
+            http_warnings=list if self.serving is None else self.serving.warnings,
+            streams=self.streams,
+            schedules=self.schedules,
+        )
+        self.notifier = Notifier(
+            platform, self.coordinator, self.server, self.secret_keys, statuses, self.membership, self.known
+        )
+        if self.serving is not None:
+            self.dashboard = DashboardService(
+                name,
+                platform,
+                self.coordinator,
+                self.applier,
+                statuses,
+                self.serving,
+                self.peers,
+                self.server,
+                now_ms=self.clocks.now_ms,
+                task_times=self.agent.task_times,
+                usage=self.agent.model_usage,
+                blocks=self.blocks.__len__,
+                gossip=lambda: self.membership.counters,
+                schedules=self.schedules,
+            )
+        DumpService(
+            name,
+            self.coordinator,
+            self.disk,
+            self.peers,
+            self.server,
+            others=lambda: {member.node: member.name for member in self.known.members() if member.node != self.me},
+            sources={
+                "status": statuses.own_status,
+                "members": statuses.own_members,
+                "events": statuses.own_events,
+                "raft": lambda: consensus_state(self.driver, self.machine.roster),
+                "queues": lambda: work_in_progress(
+                    self.server, self.scheduler, self.small, self.blocks, self.membership
+                ),
+                "config": lambda: asdict(self.config),
+                "version": lambda: software(self.me, self.boot, platform.now_ms()),
+            },
+        )
+
+    def _make_diagnosis(self) -> None:
+        platform, members = self.platform, self.membership.view
+        self.traces = TraceService(
+            self.config.name,
+            self.server,
+            self.peers,
+            members,
+            self.machine,
+            read=self.coordinator.read,
+            tasks=self.agent.task_times,
+            requests=None if self.serving is None else self.serving.stats.requests,
+            now_ms=platform.now_ms,
+        )
+        if (examine := platform.examine) is not None:
+            self.membership.overhear = DoctorService(
+                self.server,
+                self.peers,
+                members,
+                self.me,
+                examine=lambda: platform.offload(examine),
+                roster=lambda: self.machine.roster,
+                now_ms=platform.now_ms,
+                random_bytes=platform.random_bytes,
+                probe_http=None if self.serving is None else self.serving.probe,
+            ).on_datagram
+            GpuChecks(
+                self.config.name,
+                platform.discovered,
+                platform.spawn_runner,
+                self.peers,
+                self.server,
+                live_nodes=lambda: [member.node for member in members() if member.state in ("active", "suspicious")],
+                unconfined=self.user_code.of_models.unconfined,
+            )
