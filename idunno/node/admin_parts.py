@@ -45,7 +45,9 @@ class AdminParts(Parts):
             secrets_key=self.secret_keys.for_backup,
             ca_key_pem=lambda: self.keys.ca_key_pem,
         )
-        report = OwnReport(name, platform, self.proofs, None if self.serving is None else self.serving.gateway)
+        report = OwnReport(
+            name, platform, self.driver, self.proofs, None if self.serving is None else self.serving.gateway
+        )
         self.health = HealthExchange(
             report, self.driver, self.peers, self.server, self.membership.view, self.clocks.now_ms
         )

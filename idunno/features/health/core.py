@@ -11,7 +11,9 @@ from idunno.base.text import sentence
 from idunno.coordinator.api import Attention
 from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
 
-REPORTED_KINDS: Final = frozenset(("model-failing", "model-setup", "drift", "certificate", "system-limit", "gateway"))
+REPORTED_KINDS: Final = frozenset(
+    ("model-failing", "model-setup", "drift", "certificate", "system-limit", "gateway", "consensus")
+)
 PER_KIND_MAX: Final = 100
 """The most entries of one kind that a message carries."""
 ERROR_CHARACTERS_MAX: Final = 500
@@ -54,6 +56,11 @@ def certificate_problems(node: str, days: float | None, error: str = "") -> Iter
 def near_limit(node: str, shortage: str) -> Attention:
     title = f"{node} is near a system limit"
     return Attention("soon", title, sentence(shortage), "idunno doctor", node, kind="system-limit")
+
+
+def outside_consensus(node: str, reason: str) -> Attention:
+    title = f"{node} does not take part in consensus"
+    return Attention("now", title, sentence(reason), "idunno doctor", node, kind="consensus")
 
 
 def silent_gateway(node: str) -> Attention:

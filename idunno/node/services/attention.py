@@ -140,9 +140,6 @@ def _of_the_cluster(status: StatusResponse, members: Sequence[Member], clock_pro
             "with `idunno node run --seed HOST:PORT`. Recover only if they are permanently lost."
         )
         yield Attention("now", NO_QUORUM, why, "idunno recover --help", kind="no-quorum")
-    if status.problem:
-        title = f"{status.node} does not take part in consensus"
-        yield Attention("now", title, sentence(status.problem), "idunno doctor", node=status.node, kind="consensus")
     if status.blocks_lost and not status.recovering:
         why = "No reachable machine has a copy of some of their blocks. Bring back the machines that are down."
         yield Attention("now", "Some files cannot be read", why, "idunno repair", kind="files-lost")

@@ -60,6 +60,25 @@ def test_no_node_passes_the_check_while_one_cannot_load_a_model(monkeypatch, see
     cluster.world.run(story)
 
 
+def test_the_leader_lists_a_follower_that_has_left_consensus():
+    async def story(world):
+        world.start()
+        leader = await world.has_leader()
+        follower = next(machine for machine in world.machines if machine is not leader)
+        await asyncio.sleep(5)
+
+        async def refuse():
+            node_of(follower).driver.refuse("its state differs")
+
+        await world.inside(follower.name, refuse)
+        await asyncio.sleep(5)
+        assert [(one.kind, one.node) for one in (await status_at(world, leader)).attention] == [
+            ("consensus", follower.name)
+        ]
+
+    make("refused", 3, clients=0).world.run(story)
+
+
 def test_nodes_of_the_last_release_do_not_hold_the_check_up(monkeypatch):
     async def unknown(self, call):
         raise Incompatible("no such method")

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from idunno.base.text import some_of
+from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.api import Attention
 from idunno.features.health import core
 from idunno.gateway.inference.core.health import FailingVersion
@@ -30,8 +31,11 @@ class Report(msgspec.Struct, frozen=True):
 class OwnReport:
     """The source of this node's reports. `gateway` is None on a node without one."""
 
-    def __init__(self, name: str, platform: Platform, proofs: Proofs, gateway: GatewaySupervisor | None) -> None:
+    def __init__(
+        self, name: str, platform: Platform, driver: RaftDriver, proofs: Proofs, gateway: GatewaySupervisor | None
+    ) -> None:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
+        self._driver = driver
         self._failing: list[FailingVersion] = []
         self._certificate: list[Attention] = []
         self._missed_polls = 0
@@ -57,6 +61,8 @@ class OwnReport:
             *(core.failed_setup(*key, without_lines(failure.error), name) for key, failure in failures.items()),
             *self._certificate,
         ]
+        if self._driver.problem:
+            problems.append(core.outside_consensus(name, self._driver.problem))
         if shortage := self._platform.shortage():
             problems.append(core.near_limit(name, shortage))
         if self._missed_polls >= SILENT_POLLS:

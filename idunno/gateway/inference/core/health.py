@@ -48,6 +48,7 @@ _OF_ENVIRONMENT: Final = re.compile(
     r"(?:OS|Import|ModuleNotFound|Name|FileNotFound|Permission|BrokenPipe|SSL|URL|Operational|Interface)Error"
     r"|\w*(?:Connect|Timeout|OutOfMemory)\w*|gaierror|out of memory"
     r"|RuntimeError(?!.*(?i:shape|size|dim|expected|type|tensor))"  # PyTorch rejects inputs so
+    r"|AttributeError: (?:module |'(?!NoneType|DataFrame|Series|Timestamp)[A-Z])"  # a library has changed
 )
 """Exceptions that a row rarely causes. Only their texts leave the model's process."""
 
@@ -67,6 +68,7 @@ class _Sample(NamedTuple):
     values: bool
     size: int
     seconds: float
+    version: int
     owner: str  # the name may pass to another user, whose code must not get the rows
 
 
@@ -158,7 +160,7 @@ class ModelHealth:
         route, size = self._route(model, 0), sum(memoryview(part).nbytes for part in parts_of(content))
         if route is not None and route.may_replay and size <= SAMPLE_BYTES_MAX:
             self._drop_sample(model)
-            self._samples[model] = _Sample(content, values, size, seconds, route.owner)
+            self._samples[model] = _Sample(content, values, size, seconds, route.version, route.owner)
             self._sample_bytes += size
             while self._sample_bytes > SAMPLES_BYTES_MAX:
                 self._drop_sample(next(iter(self._samples)))
@@ -196,8 +198,10 @@ class ModelHealth:
 
     def _judge(self, key: tuple[str, int], evidence: _Evidence) -> None:
         now, route, sample = self._clock(), self._route(*key), self._sample_for(*key)
-        is_confirmed = evidence.has_probe_failed and sample is not None
-        is_forgotten = now >= evidence.failed_at + QUIET_S and not is_confirmed
+        # A new version may rightly reject an old request, unless clients keep sending such ones.
+        is_certain = evidence.has_probe_failed and sample is not None and sample.version == key[1]
+        is_confirmed = is_certain or (evidence.has_probe_failed and evidence.failures >= EXCESS)
+        is_forgotten = now >= evidence.failed_at + QUIET_S and not is_certain
         if route is None or route.state != "deployed" or is_forgotten or evidence.failures <= 0:
             del self._evidence[key]
             if evidence.has_had_outage:
@@ -206,7 +210,8 @@ class ModelHealth:
         # With a bound, a few successes close the problem, however long it has lasted.
         evidence.failures, evidence.faults = min(evidence.failures, FAILURES), max(0, min(evidence.faults, FAILURES))
         if sample is None:
-            if self._is_stalled(route.model, evidence, now) or len(evidence.callers) == EXCESS:
+            hits_many = len(evidence.callers) == EXCESS and evidence.failures == FAILURES
+            if self._is_stalled(route.model, evidence, now) or hits_many:
                 evidence.faults = evidence.failures
             evidence.is_failing = evidence.faults >= EXCESS
             return

@@ -18,6 +18,7 @@ BAD_ROW_ERRORS = [
     ModelFailed("ValueError: negative"),
     ModelFailed("row 3: KeyError: 'OSError'"),
     ModelFailed("RuntimeError: mat1 and mat2 shapes cannot be multiplied"),
+    ModelFailed("AttributeError: 'int' object has no attribute 'lower'"),
     InvalidArgument("a column is missing"),
     Exhausted("too many rows wait"),
 ]
@@ -135,7 +136,15 @@ def test_a_few_rows_that_crash_a_working_model_are_faults_but_no_problem():
     assert gateway.stats().faults == 4
 
 
-@pytest.mark.parametrize("text", ["ConnectionRefusedError: no", "OperationalError: no", "RuntimeError: it is down"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "ConnectionRefusedError: no",
+        "OperationalError: no",
+        "RuntimeError: it is down",
+        "AttributeError: 'Tree' object has no x",
+    ],
+)
 def test_a_model_with_network_access_is_listed_without_a_probe(text):
     gateway = Gateway(has_network=True)
     gateway.send()
@@ -149,7 +158,7 @@ def test_a_model_with_network_access_is_listed_without_a_probe(text):
 def test_a_model_that_has_never_answered_is_listed_once_several_callers_fail():
     gateway = Gateway()
     gateway.fault = ModelFailed("KeyError: 'x'")
-    for caller in ("a", "b", "c"):
+    for caller in "aaaaabbbbc":
         assert gateway.watch(3) == [False]
         gateway.send(caller=caller)
     listed = gateway.watch(int(health.QUIET_S))
@@ -188,6 +197,17 @@ def test_a_row_is_not_sent_to_another_owner_or_to_the_network(change):
     gateway.routes["m"] = replace(gateway.routes["m"], version=2, **change)
     gateway.watch(30, lambda: gateway.send(BAD))
     assert not gateway.probes
+
+
+@pytest.mark.parametrize(("requests", "is_listed"), [(1, False), (5, True)])
+def test_a_version_that_rejects_the_last_ones_requests_is_listed_only_while_clients_send_them(requests, is_listed):
+    gateway = Gateway()
+    gateway.send()
+    gateway.routes["m"], gateway.fault = replace(gateway.routes["m"], version=2), ModelFailed("KeyError: 'new'")
+    for _ in range(requests):
+        gateway.send()
+    listed = gateway.watch(int(health.QUIET_S))
+    assert (any(listed), listed[-1]) == (is_listed, False)
 
 
 def test_the_oldest_samples_make_room(monkeypatch):
