@@ -91,8 +91,9 @@ def check_empty(directory: Path) -> None:
 
 def check_owner(directory: Path) -> None:
     """Call this before writing into a node's directory. Raises PermissionDenied."""
-    # Root may have made its own node in another user's folder, such as a container's volume.
-    owner = next((path.stat().st_uid for path in (directory / IDENTITY_FILE, directory) if path.exists()), 0)
+    # Root may make its own node in another user's folder, such as a container's volume.
+    identity = directory / IDENTITY_FILE
+    owner = identity.stat().st_uid if identity.exists() else 0
     if owner and os.geteuid() == 0:
         raise PermissionDenied(
             f"{directory} belongs to user id {owner}, who could not read the files that root writes there: "
