@@ -10,7 +10,9 @@ from idunno.features.gpus.service.checks import GpuChecks
 from idunno.features.health.service.exchange import HealthExchange
 from idunno.features.health.service.own_report import OwnReport
 from idunno.features.network.service import NetworkService
-from idunno.features.notify.service import Notifier
+from idunno.features.notify.service.delivery import Delivery
+from idunno.features.notify.service.handlers import TargetService
+from idunno.features.notify.service.notifier import Notifier
 from idunno.features.owners.service import OwnerService
 from idunno.features.tracing.service.traces import TraceService
 from idunno.node.parts import Parts
@@ -72,9 +74,9 @@ class AdminParts(Parts):
             streams=self.streams,
             schedules=self.schedules,
         )
-        self.notifier = Notifier(
-            platform, self.coordinator, self.server, self.secret_keys, statuses, self.membership, self.known
-        )
+        delivery = Delivery(platform.identity.cluster, name, self.coordinator, self.secret_keys)
+        TargetService(self.coordinator, self.server, self.secret_keys, delivery)
+        self.notifier = Notifier(self.coordinator, delivery, statuses, self.membership, self.known, self.disk)
         if self.serving is not None:
             self.dashboard = DashboardService(
                 name,

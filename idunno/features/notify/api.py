@@ -17,15 +17,21 @@ class NotificationTarget(msgspec.Struct, AsDataclass, frozen=True):
 
 
 class Targets(msgspec.Struct, frozen=True):
+    """All targets, the oldest first."""
+
     targets: list[NotificationTarget]
 
 
 class NewTarget(msgspec.Struct, frozen=True):
+    """A URL to add. Adding it again changes nothing."""
+
     url: str
     heartbeat: bool = False
 
 
 class TargetName(msgspec.Struct, frozen=True):
+    """The name of a target, which the cluster derives from its URL."""
+
     name: str
 
 

@@ -14,7 +14,8 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 def request(url: str, message: dict[str, Any] | None) -> str:
     """POST the message, or GET without one."""
-    parts, headers = urlsplit(url), {"Content-Type": "application/json", "User-Agent": "idunno"}
+    parts = urlsplit(url)
+    headers = {"Content-Type": "application/json", "User-Agent": "idunno"}
     login, _, host = parts.netloc.rpartition("@")
     if login:
         headers["Authorization"] = f"Basic {base64.b64encode(unquote_to_bytes(login)).decode()}"
@@ -35,8 +36,10 @@ def through_apprise(url: str, message: dict[str, Any] | None) -> str:
     sender = apprise.Apprise(asset=apprise.AppriseAsset(app_id="idunno", app_desc="idunno", http_redirects=False))
     if not sender.add([url]):
         return "Apprise does not accept the URL: `apprise -vv --dry-run URL` says why"
-    title, _, body = message["text"].partition("\n") if message else ("", "", "")
-    if message and not sender.notify(body.strip("`\n"), title, body_format="text"):
+    if message is None:
+        return ""
+    title, _, body = message["text"].partition("\n")
+    if not sender.notify(body.strip("`\n"), title, body_format="text"):
         return "Apprise could not deliver: `apprise -vv -b test URL` on a node says why"
     return ""
 

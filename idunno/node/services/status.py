@@ -33,7 +33,7 @@ from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.canary.service import rolled_back
 from idunno.features.health.core import merged
 from idunno.features.health.service.exchange import HealthExchange
-from idunno.features.notify.core import failing_targets
+from idunno.features.notify.core.outbox import failing_targets
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.api import StreamInfo

@@ -7,8 +7,9 @@ from functools import partial
 import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError
-from idunno.features.notify import api, service
-from idunno.features.notify.core import RESTART_S
+from idunno.features.notify import api
+from idunno.features.notify.core.damping import RESTART_S
+from idunno.features.notify.service import notifier, process
 from idunno.features.secrets.core.sealing import KEY_FILE
 from idunno.wire.calls import Actor, Empty, Role
 from tests.simulation.scenario import make
@@ -27,7 +28,7 @@ class Receiver:
     async def deliver(self, url, message):
         self.attempts += 1
         if url in self.hanging:
-            await asyncio.sleep(service.DELIVER_S)
+            await asyncio.sleep(process.DELIVER_S)
             return "no response"
         self.messages[url].append(message)
         await asyncio.sleep(0.5)
@@ -41,7 +42,7 @@ class Receiver:
 @pytest.fixture
 def hook(monkeypatch):
     receiver = Receiver()
-    monkeypatch.setattr(service, "deliver", receiver.deliver)
+    monkeypatch.setattr(process, "deliver", receiver.deliver)
     return receiver
 
 
@@ -213,7 +214,7 @@ def test_targets_are_bounded_and_fail_visibly_without_their_key(hook):
         with pytest.raises(Exhausted):
             await call(world, api.ADD, api.NewTarget(OTHER))
         world.kill(name)
-        for file in (KEY_FILE, service.FILE):
+        for file in (KEY_FILE, notifier.FILE):
             world.machine(name).disk.put(file, b"damaged")
         world.start()
         assert all("key" in one.error for one in (await call(world, api.TEST, Empty())).targets)

@@ -15,11 +15,15 @@ class RemoveSecret(Record, frozen=True, tag="remove-secret"):
 
 
 class SetTarget(Record, frozen=True, tag="set-target"):
+    """Adds or removes a notification target."""
+
     name: str
     sealed: bytes  # the URL for notifications; b"" removes the target
 
 
 class SetOutbox(Record, frozen=True, tag="set-outbox"):
+    """Replaces a target's outbox by compare-and-swap."""
+
     name: str
     serial: int  # nothing changes unless the target still has it
     outbox: bytes

@@ -7,17 +7,19 @@ import sys
 
 import pytest
 
-from idunno.features.notify import core, main, service
+from idunno.features.notify import main
+from idunno.features.notify.core import messages, outbox
+from idunno.features.notify.service import process
 from tests.integration.features.notify.servers import Mail, serving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
-MESSAGE = core.message("cluster", "n1", [core.QUORUM])
+MESSAGE = messages.message("cluster", "n1", [outbox.QUORUM])
 
 
 async def test_a_message_is_a_post_and_a_heartbeat_a_get():
     with serving() as (address, received):
-        assert await service.deliver(f"http://a:b%40@{address}/204", MESSAGE) == ""
-        assert await service.deliver(f"http://{address}/200", None) == ""
+        assert await process.deliver(f"http://a:b%40@{address}/204", MESSAGE) == ""
+        assert await process.deliver(f"http://{address}/200", None) == ""
     assert [one.command for one in received] == ["POST", "GET"]
     assert received[0].headers["Authorization"] == "Basic YTpiQA=="
     assert json.loads(received[0].body)["events"][0]["kind"] == "no-quorum"
@@ -28,16 +30,16 @@ async def test_a_message_is_a_post_and_a_heartbeat_a_get():
 )
 async def test_no_error_quotes_the_url_and_no_redirect_is_followed(url):
     with serving() as (address, received):
-        error = await service.deliver(url.format(address), MESSAGE)
+        error = await process.deliver(url.format(address), MESSAGE)
     assert error
     assert "token" not in error
     assert len(received) <= 1
 
 
 async def test_a_silent_server_meets_the_deadline(monkeypatch):
-    monkeypatch.setattr(service, "DELIVER_S", 0.5)
+    monkeypatch.setattr(process, "DELIVER_S", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as server:
-        assert "no response" in await service.deliver(f"http://127.0.0.1:{server.getsockname()[1]}/", MESSAGE)
+        assert "no response" in await process.deliver(f"http://127.0.0.1:{server.getsockname()[1]}/", MESSAGE)
 
 
 @pytest.mark.parametrize(("no_proxy", "counts"), [("", (0, 1)), ("127.0.0.1", (1, 0))])
@@ -45,7 +47,7 @@ async def test_the_proxy_variables_apply(monkeypatch, no_proxy, counts):
     with serving() as (address, direct), serving() as (proxy, proxied):
         monkeypatch.setenv("http_proxy", f"http://{proxy}")
         monkeypatch.setenv("no_proxy", no_proxy)
-        assert await service.deliver(f"http://{address}/200", MESSAGE) == ""
+        assert await process.deliver(f"http://{address}/200", MESSAGE) == ""
     assert (len(direct), len(proxied)) == counts
 
 
@@ -56,12 +58,12 @@ def test_a_missing_apprise_is_named(monkeypatch):
 
 async def test_apprise_checks_urls_sends_mail_and_follows_no_redirect():
     pytest.importorskip("apprise")
-    assert await service.deliver("unknown://token", None)
+    assert await process.deliver("unknown://token", None)
     with serving(Mail) as (address, received):
         for message in (None, MESSAGE):
-            assert await service.deliver(f"mailto://{address}?from=a@example.com&to=b@example.com", message) == ""
+            assert await process.deliver(f"mailto://{address}?from=a@example.com&to=b@example.com", message) == ""
     (mail,) = (email.message_from_bytes(one, policy=email.policy.default) for one in received)
     assert "quorum" in mail.get_body().get_content()
     with serving() as (address, received):
-        assert await service.deliver(f"json://{address}/307", MESSAGE)
+        assert await process.deliver(f"json://{address}/307", MESSAGE)
     assert len(received) == 1

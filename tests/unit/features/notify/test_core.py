@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.consensus.core.messages import PAYLOAD_BYTES_MAX
 from idunno.coordinator.api import Attention
-from idunno.features.notify import core
+from idunno.features.notify.core import damping, messages
+from idunno.features.notify.core.outbox import Outbox
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.attention import KINDS
 
@@ -18,11 +19,11 @@ STOPPED = MemberView("2", "n2", "", "stopped", 0, 1, 0, "")
 
 
 def seen(*problems, members=(), is_complete=True, now_ms=0):
-    return core.Situation(members, {"1"}, problems, is_complete, now_ms)
+    return damping.Situation(members, {"1"}, problems, is_complete, now_ms)
 
 
 def after(*phases):
-    damper, outbox = core.Damper(), core.Outbox()
+    damper, outbox = damping.Damper(), Outbox()
     for seconds, situation in phases:
         for _ in range(seconds):
             outbox = damper.tick(outbox, situation, "")
@@ -65,7 +66,7 @@ def test_a_restart_excuses_missing_workers_but_no_failing_model():
     assert states((100, seen(few, members=[STOPPED])), (30, seen(few))) == []
     assert states((10, seen(few))) == states((10, seen(DEAD, members=[STOPPED]))) == ["open"]
     assert states((10, seen(few, members=[STOPPED], now_ms=600_000))) == ["open"]
-    assert set(core.CAUSED_BY_RESTARTS) <= KINDS.keys()
+    assert set(damping.CAUSED_BY_RESTARTS) <= KINDS.keys()
 
 
 @settings(max_examples=25)
@@ -82,13 +83,13 @@ def test_a_flood_fits_into_a_log_entry_and_a_chat_message():
     flood = seen(*(replace(DEAD, model=f"{n:063}", node="n" * 63, title="t" * 300) for n in range(500)))
     assert len(msgspec.json.encode(after((10, flood)))) < PAYLOAD_BYTES_MAX
     outbox = after((10, flood), (20, seen()))
-    assert len(outbox.unsent) == outbox.dropped == core.EVENTS_MAX
-    assert len(core.message("c" * 32, "n" * 63, outbox.unsent, outbox.dropped)["text"]) < 2000
+    assert len(outbox.unsent) == outbox.dropped == damping.EVENTS_MAX
+    assert len(messages.message("c" * 32, "n" * 63, outbox.unsent, outbox.dropped)["text"]) < 2000
 
 
 def test_text_stays_text_and_the_reason_stays_at_home():
     problem = replace(DEAD, title="```\n@all <!here> <http://a.test|b> &lt; \x1b[2J")
-    body = core.message("c", "n1", after((10, seen(problem))).unsent)
+    body = messages.message("c", "n1", after((10, seen(problem))).unsent)
     assert not set(body["text"]) & set("@<>&\x1b")
     assert body["text"].count("`") == 6
     assert b"4711" not in msgspec.json.encode(body)
@@ -103,7 +104,7 @@ def test_text_stays_text_and_the_reason_stays_at_home():
     ],
 )
 def test_a_name_has_no_secret_part(url, label):
-    assert core.label_of(url) == label
+    assert messages.label_of(url) == label
 
 
 @pytest.mark.parametrize(
@@ -112,5 +113,5 @@ def test_a_name_has_no_secret_part(url, label):
 )
 def test_a_bad_url_is_refused_but_not_quoted(url):
     with pytest.raises(InvalidArgument) as error:
-        core.label_of(url)
+        messages.label_of(url)
     assert "token" not in str(error.value)
