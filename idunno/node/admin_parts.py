@@ -1,4 +1,4 @@
-# Builds the services with which people watch and administer a node. No other part depends on them.
+# Builds the services with which admins watch and administer a node. No other part depends on them.
 from __future__ import annotations
 
 from dataclasses import asdict
