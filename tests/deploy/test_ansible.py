@@ -234,7 +234,9 @@ class TestOneCluster:
     def test_force_passes_a_model_that_fails_but_not_a_node_that_is_down(self, site):
         forced = {"idunno_force": True, "idunno_wait_s": 30}
         with site.restarting("a"):
-            site.play(fails=True, idunno_settings={"listen": "192.0.2.250:7400"}, **forced)
+            assert "since a was started" in site.play(
+                fails=True, idunno_settings={"listen": "192.0.2.250:7400"}, **forced
+            )
         with site.restarting("ab"):
             site.play("--limit=a,b", idunno_settings={"model_memory": "1 MB"}, **forced)
             site.play(**forced)

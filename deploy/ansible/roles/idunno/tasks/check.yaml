@@ -7,8 +7,25 @@
   changed_when: false
   failed_when: false
 
+- name: Read the status, because even a forced run needs a leader, all nodes and all copies
+  ansible.builtin.command:
+    argv: "{{ idunno_client + ['status', '--json'] }}"
+  become: true
+  become_user: "{{ idunno_user }}"
+  register: idunno_status
+  changed_when: false
+  failed_when: false
+  when: idunno_check.rc != 0 and idunno_force | bool
+
 - name: Stop with the reason
-  when: idunno_check.rc != 0 and not idunno_force | bool
+  vars:
+    idunno_seen: "{{ idunno_status.stdout | default('{}', true) | from_json }}"
+  when:
+    - idunno_check.rc != 0
+    - >-
+      not idunno_force | bool or idunno_status.rc != 0
+      or not idunno_seen.scheduler or idunno_seen.recovering or idunno_seen.copies_missing != 0
+      or idunno_seen.members | list != ['active']
   block:
     - name: Read the node's last messages
       ansible.builtin.command:
@@ -19,17 +36,3 @@
     - name: Stop the run
       ansible.builtin.fail:
         msg: "{{ [idunno_verdict] + idunno_check.stderr_lines + (idunno_check.stdout_lines or idunno_journal.stdout_lines) }}"
-
-- name: Even when forced, require a leader, all nodes and all copies
-  ansible.builtin.command:
-    argv: "{{ idunno_client + ['status', '--json'] }}"
-  become: true
-  become_user: "{{ idunno_user }}"
-  register: idunno_status
-  vars:
-    idunno_seen: "{{ idunno_status.stdout | from_json }}"
-  changed_when: false
-  failed_when: >-
-    idunno_status.rc != 0 or not idunno_seen.scheduler or idunno_seen.recovering or idunno_seen.copies_missing != 0
-    or idunno_seen.members | list | difference(['active', 'left', 'removed']) != []
-  when: idunno_check.rc != 0

@@ -17,6 +17,7 @@
     idunno_verdict: >-
       The check fails since {{ inventory_hostname }} was started, so no further node was restarted.
       Fix the cause, or put the inventory back as it was, and run the playbook again.
+      If several nodes have to change before the check can pass, add `-e idunno_force=true`.
   when: not idunno_found.checked
 
 - name: Record that the node has passed
