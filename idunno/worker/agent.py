@@ -112,6 +112,7 @@ UNLIMITED: Final = 1 << 62
 
 Q = TypeVar("Q", bound=msgspec.Struct)
 A = TypeVar("A", bound=msgspec.Struct)
+H = TypeVar("H", bound=ModelHost)
 
 
 class CallScheduler(Protocol):
@@ -471,7 +472,7 @@ class Agent:
         for key, assignment in wanted.items():
             existing = self._hosts.get(key)
             if existing is None:
-                self._hosts[key] = self.new_host(assignment)
+                self._hosts[key] = self.new_host(ModelHost, assignment)
                 self._hosts[key].start()
             else:
                 if assignment.load:
@@ -480,8 +481,8 @@ class Agent:
                 if not (assignment.is_reported and existing.is_serving):
                     self._report(existing)
 
-    def new_host(self, assignment: Assignment) -> ModelHost:
-        return ModelHost(
+    def new_host(self, host_class: type[H], assignment: Assignment) -> H:
+        return host_class(
             assignment,
             self._cache,
             self._warm_runners,

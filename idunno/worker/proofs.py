@@ -21,19 +21,23 @@ from idunno.wire.calls import Actor, Role
 from idunno.worker.agent import REPORT_S, Agent
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.loads import SetupFailure
+from idunno.worker.trial_host import TrialHost
 
-CHECK_S: Final = 0.25
-IDLE_CHECK_S: Final = 5.0
+CHECK_S: Final = 0.25  # while a user or an upgrade waits for the outcome
+IDLE_CHECK_S: Final = 5.0  # with RETRY_MS, still less than a minute
 RETRY_MS: Final = 45_000  # longer than the scheduler's pause, so that only one of them retries
 
 
 class Proofs:
+    """The check of this node's versions, and its results."""
+
     def __init__(self, me: NodeId, cluster: Log, agent: Agent) -> None:
         self._me, self._cluster, self._machine = me, cluster, cluster.machine
         self.agent, self._loader = agent, agent.loader
         self._unproved: set[Key] | None = None
 
     def failures(self) -> dict[Key, SetupFailure]:
+        """The versions that this node cannot set up. Each stays listed during its retries."""
         return {key: failure for key, failure in self._loader.failures.items() if self._wanted(key)}
 
     def unproved(self) -> list[Key] | None:
@@ -41,17 +45,10 @@ class Proofs:
         return None if self._unproved is None else sorted(self._unproved - self._loader.failures.keys())
 
     async def check_for_ever(self) -> None:
-        while self._unproved is None:
-            try:
-                versions = (await self._cluster.read(REPORT_S)).registry.all_versions()
-                self._unproved = {key for one in versions if self._wanted(key := (one.model, one.version))}
-            except IdunnoError:  # there is no leader yet, which the status reports
-                await asyncio.sleep(CHECK_S)
+        self._unproved = await self._read_wanted()
         while True:
-            for model in [one for one in self._loader.restarts if self._machine.registry.find(one) is None]:
-                del self._loader.restarts[model]
-            due = [key for key, one in self._loader.failures.items() if self._loader.now_ms() >= one.last_ms + RETRY_MS]
-            for key in (*(self.unproved() or ()), *due):
+            self._forget_undeployed()
+            for key in (*(self.unproved() or ()), *self._due_retries()):
                 try:
                     if await self._prove(key):
                         self._loader.failures.pop(key, None)
@@ -69,25 +66,56 @@ class Proofs:
         while (worker := self._worker(key)) is not None:
             if worker.state == "failed":
                 raise ModelFailed(worker.error)
-            if worker.state == "ready" and (host := self.agent.host(*key)) is not None and host.is_serving:
+            host = self.agent.host(*key)
+            if worker.state == "ready" and host is not None and host.is_serving:
                 await host.wake(LOAD_S)
                 return
             await asyncio.sleep(CHECK_S)
 
+    async def _read_wanted(self) -> set[Key]:
+        """The versions to prove, once this node has caught up."""
+        while True:
+            try:
+                machine = await self._cluster.read(REPORT_S)
+            except IdunnoError:  # there is no leader yet, which the status reports
+                await asyncio.sleep(CHECK_S)
+                continue
+            keys = ((one.model, one.version) for one in machine.registry.all_versions())
+            return {key for key in keys if self._wanted(key)}
+
+    def _forget_undeployed(self) -> None:
+        for model in list(self._loader.restarts):
+            if self._machine.registry.find(model) is None:
+                del self._loader.restarts[model]
+
+    def _due_retries(self) -> list[Key]:
+        now_ms = self._loader.now_ms()
+        return [key for key, failure in self._loader.failures.items() if now_ms >= failure.last_ms + RETRY_MS]
+
     async def _prove(self, key: Key) -> bool:
-        """False: the outcome is still open. Raises IdunnoError."""
+        """Check the version once. False: the outcome is still open. Raises IdunnoError."""
         if (record := self._wanted(key)) is None:
             return True
         if (host := self.agent.host(*key)) is not None:
             return await host.prove()
-        if (worker := self._worker(key)) is not None and worker.state != "failed":
+        worker = self._worker(key)
+        if worker is None:
+            return await self._try(record, was_worker=False)
+        if worker.state != "failed":
             return False  # its assignment is on the way
-        if worker is not None:  # the failure may be from before the start
-            self._loader.record_failure(key, self._loader.failures.get(key, worker).error)
-        host = self.agent.new_host(assignment_of(record))
-        trial = asyncio.create_task(host.try_out(), name=f"try model {key[0]}")
+        if key not in self._loader.failures:  # it failed before the start
+            self._loader.record_failure(key, worker.error)
+        has_passed = await self._try(record, was_worker=True)
+        if has_passed:
+            await self._assign(key, "it can set the version up again")
+        return has_passed
+
+    async def _try(self, record: ModelRecord, *, was_worker: bool) -> bool:
+        """Run a trial. False: the version was assigned here meanwhile. Raises IdunnoError."""
+        host = self.agent.new_host(TrialHost, assignment_of(record))
+        trial = asyncio.create_task(host.run(was_worker=was_worker), name=f"try model {record.model}")
         try:
-            while not trial.done() and self.agent.host(*key) is None:  # that host would wait for the trial
+            while not trial.done() and self.agent.host(*host.key) is None:  # that host would wait for the trial
                 await asyncio.wait([trial], timeout=CHECK_S)
         finally:
             await tasks.end(trial)
@@ -95,11 +123,10 @@ class Proofs:
         if trial.cancelled():
             return False
         trial.result()
-        if worker is not None:
-            await self._assign(key, "it can set the version up again")
         return True
 
     async def _assign(self, key: Key, why: str) -> None:
+        """Make this node a worker of the version again, and wait until it has applied that."""
         await self._cluster.propose(Assign(*key, self._me, why), actor=Actor(self._me, Role.NODE), timeout_s=REPORT_S)
         await self._cluster.read(REPORT_S)
 

@@ -156,7 +156,10 @@ EMPTY = [
     Step("apply empty.toml", "nothing to change"),
     fails("deploy echo missing.py", "missing.py"),
     fails("train echo --script missing.py", "missing.py"),
-    *(fails(f"{name} echo", "echo") for name in ("rollback", "promote", "undeploy", "times", "app show", "app rm")),
+    *(
+        fails(f"{name} echo", "echo")
+        for name in ("rollback", "restart", "promote", "undeploy", "times", "app show", "app rm")
+    ),
     fails("batch-size echo 8", "echo"),
     fails("app set chain echo", "echo"),
     fails("predict echo hello", "echo"),

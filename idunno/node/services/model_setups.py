@@ -22,6 +22,8 @@ RESTART_HERE: Final = Method("node.restart-model", ByVersion, Empty, Role.NODE)
 
 
 class ModelSetups:
+    """The handlers of both RPCs. The called node asks the workers."""
+
     def __init__(self, name: str, cluster: Log, peers: Peers, server: Registrar, proofs: Proofs) -> None:
         self._name, self._cluster, self._peers, self._proofs = name, cluster, peers, proofs
         server.register(SETUP, self._setup)
@@ -43,6 +45,7 @@ class ModelSetups:
         return Setup({name: step for setup in setups.values() for name, step in setup.steps.items()})
 
     async def _restart(self, call: Call[ByModel]) -> Restarted:
+        """Failed workers go first, so that they can serve while the others restart."""
         model, machine = call.request.model, await self._cluster.read(left_s(call))
         serving, present = machine.registry.get(model), machine.roster.present_nodes()
         if not owns(machine, call.actor, model):

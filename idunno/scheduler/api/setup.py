@@ -20,6 +20,8 @@ class Setup(msgspec.Struct, frozen=True):
 
 
 class Restarted(msgspec.Struct, frozen=True):
+    """The names of the nodes on which a model was restarted."""
+
     nodes: list[str]
 
 

@@ -18,13 +18,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, ModelFailed, NotReady
-from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.gpus.core.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
@@ -35,6 +34,7 @@ from idunno.scheduler.state.printed_lines import without_lines
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.example_check import ExampleCheck
+from idunno.worker.hosting.host_tasks import HostTasks
 from idunno.worker.hosting.loads import Content, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
@@ -43,7 +43,7 @@ from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
 from idunno.worker.hosting.restarts import Restarts, SecretSource
 from idunno.worker.hosting.runner import CodeFailed, Runner
-from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS
+from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, next_state, wait_reason
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.model_files import ModelFiles
@@ -110,8 +110,7 @@ class ModelHost:
         if assignment.load:
             self._load_allowed.set()
         self._recovery_needed = asyncio.Event()
-        self._tasks, self._reapers = Tasks(self._on_task_failed), Tasks(self._on_task_failed)
-        self._last_tasks: dict[str, asyncio.Task[None]] = {}  # by name
+        self._tasks = HostTasks(self.key, self._on_task_failed)
 
     @property
     def key(self) -> tuple[str, int]:
@@ -119,7 +118,7 @@ class ModelHost:
 
     def start(self) -> None:
         """Set the model up in the background, and keep it running."""
-        self._begin_once("supervise", self._supervise)
+        self._tasks.begin_once("supervise", self._supervise)
 
     @property
     def is_serving(self) -> bool:
@@ -161,7 +160,7 @@ class ModelHost:
                 await self._loader.wait_for_change()
                 continue
             with self._loader.waiting_for(self.key):
-                await self._ensure_loaded()
+                await self._tasks.join("wake", self._wake)
         try:
             yield
         finally:
@@ -171,45 +170,27 @@ class ModelHost:
         """Load the model for an online request if it is asleep. Raises NotReady with what the model
         is waiting for; the load then continues."""
         if not self.is_serving:
-            raise NotReady(self._wait_reason())
+            raise NotReady(wait_reason(self.state, self.key, self._loader.memory, self._files))
         self._loader.memory.on_request_waiting(self.key, self._loader.now_ms())
         self._loader.notify()
         try:
             async with asyncio.timeout(timeout_s), self.awake():
                 return
         except TimeoutError:
-            raise NotReady(self._wait_reason()) from None
+            raise NotReady(wait_reason(self.state, self.key, self._loader.memory, self._files)) from None
 
     async def prove(self) -> bool:
         """Whether the version is known to load here, after a load if one is needed."""
         if self.state in ("asleep", "waking") and not self._loader.is_proved(self.key):
-            await asyncio.wait([self._begin_once("wake", self._wake)])  # the supervisor handles a failure
+            await asyncio.wait([self._tasks.begin_once("wake", self._wake)])  # the supervisor handles a failure
         return self.is_serving
-
-    async def try_out(self) -> None:
-        """Instead of `start`: set the version up, but serve nothing. Raises IdunnoError."""
-        self._signature_file = await self._register()
-        fits = self._loader.memory.models[self.key].need < self._loader.available()
-        is_harmless = fits and not self.assignment.access.ports  # with ports, a load may have effects
-        if self.key in self._loader.failures or (is_harmless and not self._loader.is_proved(self.key)):
-            self.signature = await self._signature_file.read()
-            await self._files.pin()
-            await self._loader.reserve(self.key)
-            await self._load_first(is_private=True)
 
     async def restart(self) -> None:
         """Replace the processes in turn, or load the model if it has none. Raises IdunnoError."""
-        name, work = ("replace", self.restarts.replace_now) if self.state == "ready" else ("wake", self._wake)
-        await self._join(self._begin_once(name, work))
-
-    def _wait_reason(self) -> str:
-        if self.state in ("waking", "waiting for memory") and not self._loader.memory.models[self.key].processes:
-            return f"it is waiting for memory, which is in use: {self._loader.memory.describe_usage() or 'by other programs'}"
-        if self.state == "fetching" or (self.state == "waking" and not self._files.is_pinned):
-            return "its files are being fetched"
-        if self.state == "restarting":
-            return "its process died and is restarting"
-        return "it could not be set up" if self.state == "failed" else "it is being loaded"
+        if self.state == "ready":
+            await self._tasks.join("replace", self.restarts.replace_now)
+        else:
+            await self._tasks.join("wake", self._wake)
 
     async def acquire(self) -> Runner:
         """A process with the model loaded, for one task that keeps the model `awake`. The caller
@@ -277,8 +258,7 @@ class ModelHost:
             return False
         log.info("model unloaded", extra={"model": self.assignment.model, "version": self.assignment.version})
         self._step("evicted")
-        # The caller may be cancelled, but the memory must be released in any case.
-        await self._shielded(self._release_all())
+        await self._tasks.shielded(self._release_all())
         return True
 
     def last_request_ms(self) -> int:
@@ -291,18 +271,18 @@ class ModelHost:
     def preload(self) -> None:
         """If the model is asleep, load it in the background, as far as loads.py allows."""
         if self.state == "asleep":
-            self._begin_once("preload", self._preload)
+            self._tasks.begin_once("preload", self._preload)
 
     def grow(self, count: int) -> None:
         """Start `count` more processes in the background, as far as there is unused memory."""
-        self._begin_once("grow", partial(self._grow, count))
+        self._tasks.begin_once("grow", partial(self._grow, count))
 
     async def end_idle_process(self) -> bool:
         """End an idle process, unless it is the only one. Returns whether one was ended."""
         if self._processes.count < 2 or not self._processes.idle or self.restarts.is_replacing:
             return False
         runner = self._processes.pop_least_needed()
-        await self._shielded(self._reap(runner, crashed=False))
+        await self._tasks.shielded(self._reap(runner, crashed=False))
         return True
 
     async def close(self) -> None:
@@ -312,7 +292,7 @@ class ModelHost:
         await self.restarts.close()
         await self._queue.close()
         await self._tasks.ended()
-        await self._reapers.ended()
+        await self._tasks.reapers.ended()
         await self._release_all()
         await self._exit_stack.aclose()
         self._loader.unregister(self.key, self)
@@ -320,21 +300,13 @@ class ModelHost:
     # -- inside ------------------------------------------------------------------------------------
 
     def _step(self, event: str) -> None:
-        new = TRANSITIONS[self.state].get(event)
-        if new is None:
-            raise AssertionError(f"model {self.assignment.model}: no {event!r} in {self.state!r}")
+        new = next_state(self.state, event, self.key)
         old, self.state = self.state, new
         if new == "failed":
             self._loader.record_failure(self.key, self.error)
         self._loader.notify()
         if not (old in SERVING_STATES and new in SERVING_STATES):
             self._on_change(self)
-
-    def _begin_once(self, name: str, work: Callable[[], Coroutine[None, None, None]]) -> asyncio.Task[None]:
-        """The task of this name, which is started unless it still runs."""
-        if name not in self._last_tasks or self._last_tasks[name].done():
-            self._last_tasks[name] = self._tasks.begin(work(), name)
-        return self._last_tasks[name]
 
     def _on_task_failed(self, name: str, error: BaseException) -> None:
         if not isinstance(error, IdunnoError if name == "replace" else NotReady):  # its waiters get these
@@ -445,7 +417,7 @@ class ModelHost:
             yield runner
         finally:
             self._is_replaying = False
-            await self._shielded(self._reap(runner, crashed=False))
+            await self._tasks.shielded(self._reap(runner, crashed=False))
 
     async def _run_replay(self, replay: PendingReplay) -> None:
         """Raises VersionRefused."""
@@ -458,7 +430,7 @@ class ModelHost:
     async def _preload(self) -> None:
         async def load() -> None:
             if self.state == "asleep":
-                await self._ensure_loaded()
+                await self._tasks.join("wake", self._wake)
 
         try:
             async with self._loader.prefetches:
@@ -478,22 +450,11 @@ class ModelHost:
                 for _ in range(count - (not is_loaded)):
                     group.create_task(add())
 
-    async def _ensure_loaded(self) -> None:
-        """Load the model again, or wait until that is done. Raises NotReady."""
-        await self._join(self._begin_once("wake", self._wake))
-
-    async def _join(self, task: asyncio.Task[None]) -> None:
-        """Cancelling one waiter must not cancel the task for the others."""
-        await asyncio.wait([task])
-        if task.cancelled():
-            raise NotReady(f"model {self.assignment.model} version {self.assignment.version} is not held here any more")
-        task.result()
-
     async def _wake(self) -> None:
         """Load the model again. On failure, schedule the recovery and raise NotReady."""
         self._step("needed")
         try:
-            await self._reapers.ended()  # or they would release the new reservation
+            await self._tasks.reapers.ended()  # or they would release the new reservation
             await self._loader.reserve(self.key)
             await self._files.pin()
             await self._load_first()
@@ -535,10 +496,10 @@ class ModelHost:
                     raise
                 self._crashes += 1
 
-    async def _load_first(self, *, is_private: bool = False) -> Runner:
+    async def _load_first(self) -> Runner:
         """Load the only process of the model, for which memory is reserved."""
         self._load_began_ms = self._loader.now_ms()
-        runner = await self._load(is_private=is_private)
+        runner = await self._load()
         self._load_ms = self._loader.now_ms() - self._load_began_ms
         self._processes.idle.append(runner)
         self._measure(runner)
@@ -567,11 +528,11 @@ class ModelHost:
                 await self._load_extra(replaces=old)
                 self._loader.notify()
                 if await self._queue.withdraw(old):
-                    await self._shielded(self._reap(old, crashed=False))
+                    await self._tasks.shielded(self._reap(old, crashed=False))
             elif self.restarts.error:
                 raise ModelFailed(self.restarts.error)
             elif await self._queue.withdraw(old):
-                await self._shielded(old.close())
+                await self._tasks.shielded(old.close())
                 await self.release(await self.renew(old), done=False)
 
     async def _load_extra(self, replaces: Runner | None = None) -> None:
@@ -620,11 +581,7 @@ class ModelHost:
             self._crashes = 0
         if runner in self._processes.idle:
             self._processes.idle.remove(runner)
-            self._reapers.begin(self._reap(runner, crashed=True), "end processes")
-
-    async def _shielded(self, end: Coroutine[None, None, None]) -> None:
-        """Run `end` in a background task, which `close` waits for."""
-        await asyncio.shield(self._reapers.begin(end, "end processes"))
+            self._tasks.reapers.begin(self._reap(runner, crashed=True), "end processes")
 
     def _on_process_lost(self) -> None:
         """A process has exited, or failed to start."""

@@ -56,11 +56,15 @@ class Content(NamedTuple):
 
 
 class ModelUsage(NamedTuple):
+    """What all versions of a model use on this node."""
+
     memory_bytes: int
     restarts: int  # processes that crashed or were killed, since the node started
 
 
 class SetupFailure(NamedTuple):
+    """Why this node cannot set a version up, and when it first and last failed."""
+
     error: str
     since_ms: int  # by the loop's clock
     last_ms: int

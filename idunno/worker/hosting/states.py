@@ -3,6 +3,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from idunno.worker.core.model_memory import Key, ModelMemory
+from idunno.worker.storage.model_files import ModelFiles
+
 TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "fetching": {"signature read": "asleep", "fetched": "loading", "failed": "failed", "closed": "closed"},
     "loading": {"loaded": "ready", "failed": "failed", "closed": "closed"},
@@ -16,3 +19,20 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
 }
 SERVING_STATES: Final = ("ready", "asleep", "waking")
 """The states in which the worker accepts tasks: an unloaded model is loaded on demand."""
+
+
+def next_state(state: str, event: str, key: Key) -> str:
+    if event not in TRANSITIONS[state]:
+        raise AssertionError(f"model {key[0]}: no {event!r} in {state!r}")
+    return TRANSITIONS[state][event]
+
+
+def wait_reason(state: str, key: Key, memory: ModelMemory, files: ModelFiles) -> str:
+    """Why a version in this state cannot take a request yet."""
+    if state in ("waking", "waiting for memory") and not memory.models[key].processes:
+        return f"it is waiting for memory, which is in use: {memory.describe_usage() or 'by other programs'}"
+    if state == "fetching" or (state == "waking" and not files.is_pinned):
+        return "its files are being fetched"
+    if state == "restarting":
+        return "its process died and is restarting"
+    return "it could not be set up" if state == "failed" else "it is being loaded"

@@ -10,6 +10,7 @@ from idunno.scheduler.api.calls import EXPLAIN, ByModel, Explain
 from idunno.scheduler.api.setup import RESTART
 from idunno.scheduler.core.placement.failed_setups import FailedSetups
 from idunno.wire.calls import Actor, Role
+from idunno.worker.core.model_memory import ModelMemory
 from tests.simulation.fakes import models
 from tests.simulation.online import MODEL, OnlineChecks, OnlineUser
 from tests.simulation.scenario import make
@@ -136,6 +137,21 @@ def test_a_version_that_has_failed_everywhere_serves_again(monkeypatch, seed, cu
         else:
             await world.until(lambda: world.leader() and site.record().state == "deployed", "the recovery", 60)
         await site.serving(asyncio.sleep(1))
+
+    site.world.run(story)
+
+
+def test_a_node_without_room_for_another_workers_model_neither_loads_it_nor_fails(monkeypatch):
+    site = Site(monkeypatch, "small")
+
+    async def story(world):
+        assert await site.deploy(workers=1)
+        small = next(one for one in world.machines if node_of(one).me != site.record().workers[0].node)
+        monkeypatch.setattr(ModelMemory, "fits", lambda *_: False)
+        site.runners.clear()
+        await site.reboot(small)
+        assert not site.runners
+        assert not failures(small)
 
     site.world.run(story)
 

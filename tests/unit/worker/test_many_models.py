@@ -59,7 +59,7 @@ async def lines_for_each_model(folder, count):
             w.scheduler.assign(*models)
             hosts = w.agent._hosts.values()
             await until(
-                lambda: len(w.scheduler.reports) >= count and all(one._last_tasks["preload"].done() for one in hosts)
+                lambda: len(w.scheduler.reports) >= count and all(one._tasks._last["preload"].done() for one in hosts)
             )
     return lines[0] / count
 
