@@ -23,7 +23,7 @@ GUESSES: Final = {
     "generate invoke call query": ("predict",),
     "batch score submit": ("infer", "predict"),
     "rm del unload": ("undeploy", "delete", "forget", "remove"),
-    "start restart server": ("up", "deploy", "node"),
+    "start server": ("up", "deploy", "node"),
     "stop kill": ("down", "undeploy", "cancel"),
     "show describe inspect info": ("models", "explain", "status"),
     "health": ("status", "doctor"),
