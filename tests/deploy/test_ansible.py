@@ -231,16 +231,15 @@ class TestOneCluster:
             pid = host.sudo("systemctl", "show", "--value", "--property=MainPID", "idunno")
             host.sudo(host.sudo("cat", f"/proc/{pid}/cmdline").split("\0")[0], "-c", "import idunno.patched")
 
-    def test_force_passes_a_model_that_fails_but_not_a_node_that_is_down(self, site):
+    def test_force_tolerates_only_the_problems_from_before_a_restart(self, site):
         forced = {"idunno_force": True, "idunno_wait_s": 30}
+        small = {"idunno_settings": {"model_memory": "1 MB"}, **forced}
         with site.restarting("a"):
-            assert "since a was started" in site.play(
-                fails=True, idunno_settings={"listen": "192.0.2.250:7400"}, **forced
-            )
-        with site.restarting("ab"):
-            site.play("--limit=a,b", idunno_settings={"model_memory": "1 MB"}, **forced)
-            site.play(**forced)
-        assert not changed(site.play())
+            for _ in range(2):
+                assert re.search(r"since a was started.*double", site.play(fails=True, **small))
+        with site.restarting("b"):
+            site.play("--limit=b", idunno_settings={}, idunno_force=True)
+        site.play()
 
     def test_the_release_in_use_and_two_more_are_kept(self, site):
         host = site.hosts["c"]

@@ -20,5 +20,5 @@ idunno_prefix: /opt/idunno
 
 # For one run, with --extra-vars.
 idunno_wait_s: 300 # how long each check may take to pass
-idunno_force: false # go on although the check fails, as long as all nodes are up and no copy is missing
+idunno_force: false # tolerate the problems that were open before a node's restart
 idunno_finalize: false # run `idunno upgrade` at the end, which cannot be undone

@@ -1,31 +1,18 @@
 - name: Wait until the cluster serves its models
   ansible.builtin.command:
-    argv: "{{ idunno_client + ['status', '--check', '--wait=%s' % idunno_wait_s] }}"
+    argv: "{{ idunno_tolerant + idunno_tolerated if idunno_force | bool else idunno_strict }}"
+    stdin: "{{ lookup('file', 'tolerant_check.py') if idunno_force | bool else omit }}"
+  vars:
+    idunno_strict: "{{ idunno_client + ['status', '--check', '--wait=%s' % idunno_wait_s] }}"
+    idunno_tolerant: ["{{ idunno_prefix }}/tool/bin/python", -I, "-", "{{ idunno_dir }}", "{{ idunno_wait_s | string }}"]
   become: true
   become_user: "{{ idunno_user }}"
   register: idunno_check
   changed_when: false
   failed_when: false
 
-- name: Read the status, because even a forced run needs a leader, all nodes and all copies
-  ansible.builtin.command:
-    argv: "{{ idunno_client + ['status', '--json'] }}"
-  become: true
-  become_user: "{{ idunno_user }}"
-  register: idunno_status
-  changed_when: false
-  failed_when: false
-  when: idunno_check.rc != 0 and idunno_force | bool
-
 - name: Stop with the reason
-  vars:
-    idunno_seen: "{{ idunno_status.stdout | default('{}', true) | from_json }}"
-  when:
-    - idunno_check.rc != 0
-    - >-
-      not idunno_force | bool or idunno_status.rc != 0
-      or not idunno_seen.scheduler or idunno_seen.recovering or idunno_seen.copies_missing != 0
-      or idunno_seen.members | list != ['active']
+  when: idunno_check.rc != 0
   block:
     - name: Read the node's last messages
       ansible.builtin.command:

@@ -1,6 +1,7 @@
 - name: Check the cluster
   ansible.builtin.include_tasks: check.yaml
   vars:
+    idunno_tolerated: [all]
     idunno_verdict: The nodes run what the inventory says, but the cluster has a problem.
   when: inventory_hostname == ansible_play_hosts[0]
 

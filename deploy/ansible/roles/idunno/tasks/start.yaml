@@ -45,12 +45,13 @@
     daemon_reload: true
     state: restarted
 
+# With the problems from before, so that a forced rerun does not take a new one for an old one.
 - name: Record what the node runs
   ansible.builtin.copy:
-    content: "{{ {'applied': idunno_wanted, 'checked': false} | to_json }}"
+    content: "{{ {'applied': idunno_wanted, 'checked': false, 'before': idunno_before | default(['others'])} | to_json }}"
     dest: "{{ idunno_prefix }}/state.json"
     mode: "0600"
 
 - name: Remember to check the node
   ansible.builtin.set_fact:
-    idunno_found: "{{ idunno_found | combine({'outdated': false, 'checked': false}) }}"
+    idunno_found: "{{ idunno_found | combine({'outdated': false, 'checked': false, 'before': idunno_before | default(['others'])}) }}"
