@@ -176,7 +176,7 @@ def cost(stack: ExitStack, port: int, other: Path) -> None:
         cluster.look("status", "--wait")
         targets.append(Target(f"http://{cluster.address('n1')}{PATH}", cluster.pid("n1")))
     for connections in (1, 64):
-        rounds = zip(*in_turn(targets, connections, 12), strict=True)
+        rounds = zip(*in_turn(targets, connections, 20), strict=True)
         pairs = [[sum(one.cpu_us for one in bursts[side::2]) / 3 for side in (0, 1)] for bursts in rounds]
         ratio = median(ours / theirs for ours, theirs in pairs)
         print(f"{connections} connections: {median(ours for ours, _ in pairs):.1f} µs, {ratio:.3f} of the other's")
