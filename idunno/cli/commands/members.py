@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 WAIT_S = 300.0
 POLL_S = 1.0
+SETTLE_S = 6.0
+"""Two rounds of the nodes' health reports, so that `status --check` passes right after a start."""
 REFUSED_S = 1.0
 """If the user lacks the permission, or names a node that does not exist, the refusal comes within
 this time. No other message is shown before that."""
@@ -86,6 +88,8 @@ def _resources(member: Member) -> dict[str, object]:
 def status(check: bool, wait: float | None) -> None:
     """Show whether the cluster is healthy, and if not, why."""
     response = _await_status((settings().timeout_s or WAIT_S) if wait == math.inf else wait or 0.0)
+    if check and wait is None and response.unsettled and not response.attention:
+        response = _await_status(SETTLE_S)
     result(response, lambda: _status_page(response))
     if (check or wait is not None) and (obstacles := _obstacles(response)):
         raise click.ClickException(f"the check has failed: {obstacles}")

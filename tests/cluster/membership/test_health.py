@@ -11,7 +11,7 @@ ROW = b'[{"x": 271828}]'
 
 def test_a_sound_node_passes_the_check_without_a_model():
     with Cluster(1) as cluster:
-        assert not cluster.json("status", "--wait")["healthy"]
+        assert not cluster.json("status", "--check")["healthy"]
 
 
 def test_dead_models_and_an_expired_certificate_are_listed_everywhere_until_they_are_fixed(tmp_path):
