@@ -58,7 +58,9 @@ def month(folder):
         a_colleague_leaves(team)
         before = team.state()
         team.restore()
-        assert team.state() == before
+        after = team.state()
+        assert after["audit"][0].pop().action == "cluster.snapshot"  # the backup has its own entry
+        assert after == before
         work_goes_on(team)
         the_log_tells_the_month(team)
 
