@@ -38,15 +38,15 @@ import msgspec
 
 from idunno.coordinator.state_machine.schema import dataset_commands as commands
 from idunno.coordinator.state_machine.schema.records import Receipt
-from idunno.features.datasets.api import DatasetSpec
-from idunno.features.datasets.core import manifest as manifests
-from idunno.features.datasets.core import outcome
-from idunno.features.datasets.core.inputs import Listing, select_inputs
-from idunno.features.datasets.core.pieces import Types
-from idunno.features.datasets.core.planning import Planner
-from idunno.features.datasets.core.sizing import RowCost
-from idunno.features.datasets.core.stored_plan import pages_of
-from idunno.features.locations.core.store import Entry
+from idunno.jobs.datasets import manifest as manifests
+from idunno.jobs.datasets import outcome
+from idunno.jobs.datasets.inputs import Listing, select_inputs
+from idunno.jobs.datasets.pieces import Types
+from idunno.jobs.datasets.planning import Planner
+from idunno.jobs.datasets.sizing import RowCost
+from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.datasets.stored_plan import pages_of
+from idunno.jobs.store import Entry
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.leases import PollInput

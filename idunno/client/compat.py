@@ -16,10 +16,17 @@ from idunno.coordinator.api import OWNED, STATUS, UPGRADE_CHECK, ByUser, Member,
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.versions import of_versions
 from idunno.features.locations.api import LOCATIONS, LocationList
-from idunno.features.pipelines.api import GET_PIPELINE, GetPipeline, Pipeline
 from idunno.features.schedules.api import SCHEDULES, ScheduleList
+from idunno.jobs.pipeline import Pipeline
 from idunno.models.kinds import BUILT_IN
-from idunno.scheduler.api.applications import APPLICATIONS, CHECK_UNDEPLOY, ListApplications, StoredModel
+from idunno.scheduler.api.applications import (
+    APPLICATIONS,
+    CHECK_UNDEPLOY,
+    GET_PIPELINE,
+    GetPipeline,
+    ListApplications,
+    StoredModel,
+)
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty
 

@@ -66,24 +66,22 @@ from idunno.coordinator.api import (
 )
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Feedback, Tracking
 from idunno.features.audit.api import AuditEntry
-from idunno.features.canary.api import CanaryCheck, CanaryReport, CanaryRule
 from idunno.features.dashboard.api import DashboardLink
-from idunno.features.datasets.api import DatasetInfo, DatasetReport, DatasetSpec, FailedFile
 from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay, DriftReference
-from idunno.features.gpus.core.devices import Device, DeviceUse
 from idunno.features.locations.api import Location, LocationCheck
 from idunno.features.model_logs.api import ModelLog, ModelLogLine
 from idunno.features.network.api import NetworkGrant
 from idunno.features.notify.api import NotificationTarget
 from idunno.features.owners.api import OwnerChange, Ownership
-from idunno.features.replay.api import Replay
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.secrets.api import SecretInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
+from idunno.jobs.datasets.spec import DatasetInfo, DatasetReport, DatasetSpec, FailedFile
+from idunno.models.hosted.devices import Device, DeviceUse
 from idunno.models.signature import Column, ImagePreprocessing, Parameter, TensorSpec, Training
 from idunno.scheduler.api.applications import (
     Application,
@@ -109,6 +107,8 @@ from idunno.scheduler.api.calls import (
     Turns,
     WorkerRow,
 )
+from idunno.scheduler.api.canary import CanaryCheck, CanaryReport, CanaryRule
+from idunno.scheduler.api.replay import Replay
 from idunno.sdfs.core.api import (
     BlockCopies,
     DeleteResponse,

@@ -9,8 +9,8 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.structs import AsDataclass
-from idunno.features.gpus.core.devices import Device
-from idunno.features.streams.api import StreamInfo
+from idunno.jobs.stream import StreamInfo
+from idunno.models.hosted.devices import Device
 from idunno.wire.calls import Empty, Method, Role
 from idunno.wire.http_keys import REQUESTS_PER_S as REQUESTS_PER_S
 

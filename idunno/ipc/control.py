@@ -17,10 +17,10 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.latency import Timing
 from idunno.base.structs import message_decoder
-from idunno.features.datasets.api import DatasetSpec
-from idunno.features.datasets.core.pieces import Layout, Piece, Scoring, Types
-from idunno.features.gpus.core.devices import DeviceUse, Gpu
-from idunno.features.pipelines.api import Pipeline
+from idunno.jobs.datasets.pieces import Layout, Piece, Scoring, Types
+from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.pipeline import Pipeline
+from idunno.models.hosted.devices import DeviceUse, Gpu
 from idunno.models.signature import Signature
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024

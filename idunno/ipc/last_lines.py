@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from idunno.base.text import one_line
-from idunno.features.secrets.core.masking import Mask
+from idunno.ipc.masking import Mask
 
 READ_BYTES: Final = 64 * 1024
 LINES_MAX: Final = 20

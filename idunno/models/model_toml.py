@@ -18,9 +18,9 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.toml_writer import toml_value
-from idunno.features.machines.api import CPU, GPU, StatedNeeds
-from idunno.features.secrets.core.variables import checked_variables
 from idunno.models.batching import Mode
+from idunno.models.hosted.needs import CPU, GPU, StatedNeeds
+from idunno.models.hosted.variables import checked_variables
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
     DATETIME,

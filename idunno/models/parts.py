@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from idunno.features.machines.api import StatedNeeds
+from idunno.models.hosted.needs import StatedNeeds
 
 
 class TensorSpecParts(msgspec.Struct, frozen=True, omit_defaults=True):

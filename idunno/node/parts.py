@@ -29,19 +29,13 @@ from idunno.features.accuracy.service.service import AccuracyService
 from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
 from idunno.features.dashboard.service.service import DashboardService
-from idunno.features.datasets.service.inspector import Inspector
-from idunno.features.datasets.service.run import Runs
-from idunno.features.datasets.service.service import DatasetService
-from idunno.features.datasets.service.source import Inspectors
+from idunno.features.datasets.service import DatasetService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.execution.service import serve_parts
 from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.locations.service.service import LocationService
-from idunno.features.machines.api import Resources, checked_labels
 from idunno.features.model_logs.service import ModelLogService
 from idunno.features.notebook.service import ExampleService
-from idunno.features.pipelines.service.stages import Directors
-from idunno.features.pipelines.service.tasks import new_task
 from idunno.features.replay.service import ReplayService
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.secrets.service.handlers import SecretService
@@ -54,6 +48,7 @@ from idunno.membership import service as membership_service
 from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.events import Self
 from idunno.membership.detector import Membership
+from idunno.models.hosted.needs import Resources, checked_labels
 from idunno.node.directory.config import NodeConfig, parse_size
 from idunno.node.gateway.certificate import HttpCertificate
 from idunno.node.gateway.serving import Serving
@@ -90,6 +85,11 @@ from idunno.wire.sealed_datagrams import Opener, Sealer
 from idunno.wire.server import Server
 from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.core.cores import cores_of
+from idunno.worker.datasets.inspector import Inspector
+from idunno.worker.datasets.run import Runs
+from idunno.worker.datasets.source import Inspectors
+from idunno.worker.pipelines.stages import Directors
+from idunno.worker.pipelines.tasks import new_task
 from idunno.worker.proofs import Proofs
 
 log = logging.getLogger("idunno.node")

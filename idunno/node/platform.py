@@ -22,10 +22,8 @@ from idunno.base.garbage import lasting
 from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
 from idunno.features.doctor.core.findings import Facts
-from idunno.features.gpus.core.devices import Gpu
 from idunno.features.gpus.core.settings import Discovered
 from idunno.features.gpus.service.discovery import discover
-from idunno.features.locations.core.store import External
 from idunno.features.locations.service.transfers import TransferProcess
 from idunno.features.streams.service.processes import Processes, RealProcesses
 from idunno.features.tracing.core.collectors import Export, export_of
@@ -35,6 +33,8 @@ from idunno.grep.ripgrep import CountLines, count_lines
 from idunno.ipc.packets import Pair, pair
 from idunno.ipc.spawn import Spawn as SpawnGateway
 from idunno.ipc.spawn import spawn_gateway
+from idunno.jobs.store import External
+from idunno.models.hosted.devices import Gpu
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import Identity, KnownPeers, Secrets, load_peers, load_secrets, next_boot
 from idunno.node.members.recovered_cluster import load_succession

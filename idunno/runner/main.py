@@ -32,7 +32,6 @@ from typing import TYPE_CHECKING, Any, Final
 from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
-from idunno.features.datasets.core.pieces import Scoring
 from idunno.features.drift.runner import Sampler
 from idunno.features.gpus.runner.sessions import GpuLoad
 from idunno.features.replay.runner import Outputs, Recorder, replay
@@ -66,6 +65,7 @@ from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
 from idunno.ipc.spawn import MODEL_NICE, STACK_SIGNAL, THREAD_VARIABLES
+from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import model_toml
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.kinds import import_object, kind

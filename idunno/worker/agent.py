@@ -36,8 +36,8 @@ from idunno.base.ids import NodeId, Term
 from idunno.base.tasks import Tasks, begin, is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.features.gpus.core.devices import Gpu
-from idunno.features.machines.api import UNREPORTED, Resources
+from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.needs import UNREPORTED, Resources
 from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,

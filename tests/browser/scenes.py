@@ -10,8 +10,8 @@ from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core import snapshot as s
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Charts
-from idunno.features.datasets.api import FailedFile
-from idunno.features.gpus.core.devices import Device
+from idunno.jobs.datasets.spec import FailedFile
+from idunno.models.hosted.devices import Device
 
 MARKUP = "<img src=x onerror=alert(1)>"
 GB = 1 << 30

@@ -16,7 +16,7 @@ import duckdb
 import polars as pl
 
 import idunno
-from idunno.features.locations.core.store import staged_name
+from idunno.jobs.store import staged_name
 from tests.clients import engines, nodes
 
 pytestmark = pytest.mark.skipif(not shutil.which("java"), reason="Spark needs Java")

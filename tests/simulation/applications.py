@@ -17,7 +17,6 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.coordinator.state_machine.schema.names import input_name, output_name
-from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredResponse
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     PROMOTE,
@@ -42,6 +41,7 @@ from idunno.scheduler.api.calls import (
     GetModel,
     RollbackModel,
 )
+from idunno.scheduler.api.durable import SUBMIT_REQUEST, DurableRequest, StoredResponse
 from idunno.sdfs.client.file_client import source_of
 from tests.simulation.clients import GET_S, PUT_S, VERIFY_S, Client
 from tests.simulation.fakes.requests import answer_to

@@ -20,10 +20,10 @@ import msgspec
 from idunno.base.errors import Corrupt, IdunnoError
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
-from idunno.features.gpus.core.devices import Gpu
 from idunno.features.streams.service.processes import Processes
 from idunno.grep.engine import Search
 from idunno.grep.messages import LineBatch, NodeResult, Order
+from idunno.models.hosted.devices import Gpu
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import PEERS_FILE, Identity, KnownPeers, Secrets, encode_peers
 from idunno.node.node import Node

@@ -17,13 +17,12 @@ from idunno.client.connection.locate import Endpoint, Place, SocketEndpoint
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator import api as coordinator
 from idunno.features.accuracy import api as accuracy
-from idunno.features.canary import api as canary
 from idunno.features.dashboard import api as dashboard
 from idunno.features.drift import api as quality
 from idunno.features.streams import api as streams
 from idunno.features.training import api as training
 from idunno.grep import messages as grep
-from idunno.scheduler.api import applications
+from idunno.scheduler.api import applications, canary
 from idunno.scheduler.api import calls as scheduler
 from idunno.sdfs.core import api as sdfs
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role, pack

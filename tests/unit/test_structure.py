@@ -22,8 +22,9 @@ pytestmark = pytest.mark.smoke  # the first test parses every source file
 TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
-    *("base", "models", "formats", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc", "sandbox"),
-    *("inputs", "runner", "runtimes", "scheduler", "worker", "client", "local", "gateway", "node", "fs", "cli"),
+    *("base", "models", "formats", "jobs", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc"),
+    *("sandbox", "inputs", "runner", "runtimes", "scheduler", "worker", "client", "local", "gateway", "node"),
+    *("fs", "cli"),
 ]
 """A package imports only those before it."""
 NEVER = {
@@ -60,7 +61,9 @@ CORES = [
     *(
         str(path.relative_to(TOP))
         for path in sorted(TOP.rglob("*.py"))
-        if PURE_FOLDERS & set(path.relative_to(TOP).parts[:-1]) or path.parent == TOP / "coordinator" / "tables"
+        if PURE_FOLDERS & set(path.relative_to(TOP).parts[:-1])
+        or path.parent == TOP / "coordinator" / "tables"
+        or path.is_relative_to(TOP / "jobs")
     ),
 ]
 IMPURE = {"asyncio", "time", "socket", "os", "threading", "logging", "datetime", "subprocess", "pathlib"}

@@ -100,7 +100,7 @@ def infer(
     default as Parquet. The same command again scores only what has changed. See `idunno docs
     datasets`.
     """
-    from idunno.features.locations.core.urls import is_dataset_output
+    from idunno.jobs.urls import is_dataset_output
 
     if keep and keep_all:
         raise usage("give either --keep or --keep-all")

@@ -30,7 +30,7 @@ advertise_option: Final = click.option(
 
 def _labels(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> str:
     """As the setting has them."""
-    from idunno.features.machines.api import checked_labels
+    from idunno.models.hosted.needs import checked_labels
 
     return ", ".join(checked_labels(",".join(given)))
 

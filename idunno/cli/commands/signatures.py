@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.serving.signatures import ModelSignature
     from idunno.features.accuracy.api import Accuracy
-    from idunno.features.canary.api import CanaryReport
     from idunno.features.drift.api import Drift
     from idunno.features.execution.api import ModelParts
     from idunno.models.signature import ImagePreprocessing, TensorSpec
+    from idunno.scheduler.api.canary import CanaryReport
 
 NAMES_SHOWN: Final = 8
 """The number of column names or labels shown. `--json` has all of them."""
@@ -88,7 +88,7 @@ def _json(found: ModelSignature) -> dict[str, Any]:
 
 
 def _owners_and_deployers(found: ModelSignature) -> Iterator[str]:
-    from idunno.features.machines.api import Needs
+    from idunno.models.hosted.needs import Needs
 
     if found.owner:
         shared = f", shared with {', '.join(found.co_owners)}" if found.co_owners else ""
@@ -110,7 +110,7 @@ def _provisions(found: ModelSignature) -> Iterator[str]:
 
 def _devices(found: ModelSignature) -> Iterator[str]:
     from idunno.features.gpus.core.findings import described
-    from idunno.features.machines.api import CPU
+    from idunno.models.hosted.needs import CPU
 
     if found.device == CPU:
         return

@@ -12,10 +12,10 @@ from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.serving.cluster_file import ClusterFile, location_fields, schedule_fields
-from idunno.features.datasets.api import DatasetSpec
 from idunno.features.locations.api import Location, LocationList
-from idunno.features.locations.core.urls import contains
 from idunno.features.schedules.api import ADD_SCHEDULE, AddSchedule, ScheduleList
+from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.urls import contains
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster

@@ -29,10 +29,10 @@ from idunno.client.sources import mlflow
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with
 from idunno.features.machines import client as machines
-from idunno.features.machines.api import StatedNeeds
 from idunno.features.secrets.client.deploying import provisions_of
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel, Origin, origin_of, upstream
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in

@@ -36,8 +36,9 @@ from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.serving.signatures import takes_any_file
 from idunno.features.datasets import client as datasets
-from idunno.features.datasets.api import DATASET_REPORT, DatasetReport, GetReport
+from idunno.features.datasets.api import DATASET_REPORT, GetReport
 from idunno.features.tracing.client import join_trace
+from idunno.jobs.datasets.spec import DatasetReport
 from idunno.models import options
 from idunno.models.options import Options
 from idunno.models.signature import takes_files

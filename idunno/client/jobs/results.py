@@ -29,7 +29,7 @@ from idunno.client.jobs.result_parts import blocks_of, in_batches, lines_of, run
 from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import JSON_LINES, new_table
-from idunno.features.pipelines.core import common_labels
+from idunno.jobs.pipeline import common_labels
 from idunno.models import options
 from idunno.models.results import Block
 from idunno.scheduler.api.calls import (

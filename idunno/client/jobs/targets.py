@@ -13,8 +13,7 @@ from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.signatures import stored_signature
-from idunno.features.pipelines.api import Pipeline, Step
-from idunno.features.pipelines.core import params_by_step
+from idunno.jobs.pipeline import Pipeline, Step, params_by_step
 from idunno.models import parameters
 from idunno.models.signature import Signature
 from idunno.scheduler.api.calls import (

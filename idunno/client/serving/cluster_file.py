@@ -23,16 +23,16 @@ from idunno.features.accuracy.api import Tracking
 from idunno.features.accuracy.core import sheets
 from idunno.features.canary.core import rules
 from idunno.features.datasets import client as datasets
-from idunno.features.datasets.api import DatasetSpec
 from idunno.features.locations.api import Location
 from idunno.features.locations.client import location_of
-from idunno.features.machines.api import StatedNeeds
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.streams.api import MAX_FAILURES, StreamSpec
 from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.hosted.access import Access
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.projects.options import ProjectOptions
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of

@@ -43,11 +43,9 @@ from idunno.client.serving.signatures import (
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_with
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
-from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
 from idunno.features.expect.client import read_expectation
 from idunno.features.machines import client as needs
-from idunno.features.machines.api import StatedNeeds
 from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
@@ -55,6 +53,7 @@ from idunno.features.replay.core import fails_all, in_words
 from idunno.features.secrets.client.deploying import provisions_of
 from idunno.features.streams.api import STREAMS
 from idunno.models.examples import example_or_path
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.ignore_file import IGNORE
@@ -88,6 +87,7 @@ from idunno.scheduler.api.calls import (
     RollbackModel,
     UndeployModel,
 )
+from idunno.scheduler.api.canary import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.scheduler.api.setup import RESTART, RESTART_S
 from idunno.wire.calls import Empty
 

@@ -19,10 +19,10 @@ from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
-from idunno.features.gpus.core.devices import DeviceUse
-from idunno.features.machines.api import CPU
 from idunno.models import vectors
 from idunno.models.batching import Mode
+from idunno.models.hosted.devices import DeviceUse
+from idunno.models.hosted.needs import CPU
 from idunno.models.kinds.usage import EXPECT
 from idunno.models.openai import EMBEDDINGS
 from idunno.models.options import Options

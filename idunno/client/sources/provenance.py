@@ -9,8 +9,8 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from idunno.features.machines.api import StatedNeeds
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.repositories import Choices

@@ -7,8 +7,8 @@ from typing import Final
 
 from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord, NodeRecord
 from idunno.coordinator.state_machine.state.roster import Roster
-from idunno.features.gpus.core.devices import estimate_gpu_memory
-from idunno.features.machines.api import Needs
+from idunno.models.hosted.devices import estimate_gpu_memory
+from idunno.models.hosted.needs import Needs
 
 NAMES_SHOWN: Final = 8
 

@@ -10,7 +10,7 @@ from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord
-from idunno.features.pipelines.api import Pipeline, Step
+from idunno.jobs.pipeline import Pipeline, Step
 
 PIPELINES_SINCE: Final = 7
 

@@ -17,9 +17,9 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
 from idunno.coordinator.state_machine.schema.names import check_request
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret, SetTarget
-from idunno.features.machines.api import StatedNeeds, checked_labels
-from idunno.features.secrets.core import variables
+from idunno.models.hosted import variables
 from idunno.models.hosted.access import checked_ports
+from idunno.models.hosted.needs import StatedNeeds, checked_labels
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 DEVICES_BYTES_MAX: Final = 64 * 1024

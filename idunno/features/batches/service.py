@@ -29,9 +29,10 @@ from idunno.features.audit.service import record_change
 from idunno.features.batches import api
 from idunno.features.batches.api import Batch, ById, FileObject, FileSource, Listing, NewBatch, Upload
 from idunno.features.batches.core import names, views
-from idunno.features.batches.core.names import BATCH, FILE, Record
+from idunno.features.batches.core.names import BATCH, FILE
 from idunno.models import options
 from idunno.sdfs.client.file_client import FileClient, appending_to, source_of
+from idunno.sdfs.core.batch_records import Record, record_at, record_beside
 from idunno.wire.calls import Actor, Call, Empty, Registrar, Role, left_s
 
 log = logging.getLogger("idunno.scheduler")
@@ -72,7 +73,7 @@ class BatchService:
         content = machine.namespace.version(name, upload.version)
         if content.owner != user:
             raise _no_file(upload.id)
-        if names.record_beside(machine.namespace, name) is None:
+        if record_beside(machine.namespace, name) is None:
             await record_change(self._cluster, call, "upload.add", upload.id)
             kept_ms = min(KEPT_MS, 1000 * max(0, upload.kept_s))
             await self._write(names.record_name(user, upload.id, content.created_ms, kept_ms), upload)
@@ -285,7 +286,7 @@ class BatchService:
     def _record(self, user: str, id_: str) -> Record | None:
         """None also if it has expired, although it is not removed yet."""
         machine = self._cluster.machine
-        record = names.record_beside(machine.namespace, names.content_name(user, id_))
+        record = record_beside(machine.namespace, names.content_name(user, id_))
         return record if record and record.written_ms > machine.since(record.kept_ms, self._now_ms()) else None
 
     async def _records(self, user: str, prefix: str) -> AsyncIterator[Record]:
@@ -294,7 +295,7 @@ class BatchService:
             namespace = self._cluster.machine.namespace
             found, more = namespace.names(names.of_user(user) + prefix, after, SLICE)
             for name in found:
-                if (record := names.record_at(namespace, name)) and record == self._record(user, record.id):
+                if (record := record_at(namespace, name)) and record == self._record(user, record.id):
                     yield record
                 after = name
             await asyncio.sleep(0)

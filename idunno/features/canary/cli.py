@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 if TYPE_CHECKING:
-    from idunno.features.canary.api import CanaryReport
+    from idunno.scheduler.api.canary import CanaryReport
 
 NO_RULE: Final = "none"
 

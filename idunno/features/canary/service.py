@@ -27,11 +27,18 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.registry_state import Decision, Rollout
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
-from idunno.features.canary.api import CANARY, CanaryCheck, CanaryReport, FoundCanary, GetCanary
 from idunno.features.canary.core import evidence, rules
 from idunno.features.canary.core.evidence import Evidence
 from idunno.features.canary.core.pairs import Sample, merged
 from idunno.features.canary.core.verdict import PROMOTED, UNDECIDED, verdict
+from idunno.scheduler.api.canary import (
+    CANARY,
+    CanaryCheck,
+    CanaryReport,
+    FoundCanary,
+    GetCanary,
+    decode_rule,
+)
 from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
 from idunno.wire.fan_out import ask_all
 
@@ -68,7 +75,7 @@ class CanaryService:
         registry = machine.registry
         rollout, decision = registry.rollout(registry.get(model).model), registry.decision(model)
         if rollout is not None and rollout.rule:
-            known = evidence.decode(rollout.evidence, rules.decode(rollout.rule))
+            known = evidence.decode(rollout.evidence, decode_rule(rollout.rule))
             report = _report(machine, model, rollout, known, self._cluster.now_ms())
             if report.state != UNDECIDED:
                 report = replace(report, state=UNDECIDED, reason=f"it is about to be {report.state}")
@@ -110,7 +117,7 @@ class CanaryService:
         registry = (await self._cluster.read(READ_S)).registry
         if (rollout := registry.rollout(model)) is None or not rollout.rule:
             return
-        rule, stable = rules.decode(rollout.rule), registry.get(model).version
+        rule, stable = decode_rule(rollout.rule), registry.get(model).version
         before = evidence.decode(rollout.evidence, rule)
         known = before if rule.accuracy is None else await self._with_labels(before, model, rollout.version, stable)
         samples, silent = await self._gather(model, rollout.version)
@@ -180,7 +187,7 @@ def _decided(decision: Decision) -> CanaryReport:
 
 
 def _report(machine: ClusterStateMachine, model: str, rollout: Rollout, known: Evidence, now_ms: int) -> CanaryReport:
-    record, rule = machine.registry.version(model, rollout.version), rules.decode(rollout.rule)
+    record, rule = machine.registry.version(model, rollout.version), decode_rule(rollout.rule)
     assert record is not None, "the version of a rollout is kept"
     deployer = deployer_of(record)
     owners = machine.shares.lineage(MODEL, model, machine.registry.get(model).owner)

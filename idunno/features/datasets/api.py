@@ -2,65 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, Literal
+from typing import Final
 
 import msgspec
 
-from idunno.base.structs import AsDataclass
+from idunno.jobs.datasets.spec import DatasetInfo as DatasetInfo
+from idunno.jobs.datasets.spec import DatasetReport as DatasetReport
+from idunno.jobs.datasets.spec import DatasetSpec as DatasetSpec
+from idunno.jobs.datasets.spec import FailedFile as FailedFile
 from idunno.wire.calls import Empty, Method, Role
-
-
-class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_defaults=True):
-    """What a user has asked for."""
-
-    model: str
-    input: str  # the URL of a folder or a file
-    output: str  # the URL of a folder, with its final slash
-    keep: tuple[str, ...] = ()
-    keep_all: bool = False
-    column: str = ""
-    params: dict[str, Any] = {}
-    format: Literal["parquet", "csv", "jsonl"] = "parquet"
-    escape_formulas: bool = True
-    schema: dict[str, str] = {}  # the types of input columns and outputs, as in "float64" or "string[]"
-    per_file: bool = False  # each file is one call of the model
-    # The rest does not change the results.
-    batch_size: Annotated[int, msgspec.Meta(ge=0)] = 0  # the rows of a new split; 0: chosen by their cost
-    all: bool = False
-    retry_errors: bool = False
-    dry_run: bool = False
-    delete: bool = True  # parts whose inputs are gone
-    share_results: bool = False  # more users may read the output than the input
-    retain: str = ""  # how long the finished job is kept, as in "7d"; "": as the cluster says. Its output stays
-
-
-class DatasetInfo(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
-    """The part of a JobInfo that only dataset jobs have."""
-
-    input: str
-    output: str
-    files: int = 0  # that this run scores
-    files_done: int = 0
-    schedule: str = ""  # that started it
-    dry_run: bool = False
-
-
-class FailedFile(msgspec.Struct, AsDataclass, frozen=True):
-    file: str
-    error: str
-
-
-class DatasetReport(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
-    """What a run has done; until it has committed, and for a dry run, what it would do. The lists
-    have the first names only; `_manifest.json` has all."""
-
-    scored: int = 0  # input files
-    unchanged: int = 0
-    failed: int = 0
-    deleted: int = 0  # parts
-    scored_files: list[str] = []  # only of a dry run
-    deleted_parts: list[str] = []
-    failed_files: list[FailedFile] = []
 
 
 class StartDataset(msgspec.Struct, frozen=True):

@@ -19,7 +19,7 @@ from idunno.cli.common.wait_reason import WaitReason
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.features.datasets.api import DatasetReport
+    from idunno.jobs.datasets.spec import DatasetReport
     from idunno.scheduler.api.calls import JobInfo
 
 QUIET_S: Final = 5.0

@@ -14,9 +14,10 @@ from idunno.base.times import age_ms, age_text
 from idunno.client import compat
 from idunno.client.connection.base import POLL_MARGIN_S, POLL_PAUSE_S, Base, Deadline, log, new_request
 from idunno.connectors.registry import scheme_of, without_secrets
-from idunno.features.datasets.api import START_DATASET, DatasetSpec, StartDataset
-from idunno.features.locations.core.urls import canonical, is_dataset_output
+from idunno.features.datasets.api import START_DATASET, StartDataset
 from idunno.features.tracing.client import join_trace
+from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.urls import canonical, is_dataset_output
 from idunno.models import options
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 

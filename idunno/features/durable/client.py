@@ -15,8 +15,8 @@ from idunno.client.connection.base import REQUEST_S
 from idunno.client.files.files import discard
 from idunno.client.jobs.jobs import Jobs
 from idunno.coordinator.state_machine.schema.names import input_name
-from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest, StoredResponse
 from idunno.scheduler.api.calls import JobInfo
+from idunno.scheduler.api.durable import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest, StoredResponse
 from idunno.sdfs.client.file_client import source_of
 
 

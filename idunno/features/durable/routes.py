@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, from_code
-from idunno.features.durable.api import StoredResponse
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import Connect, UserClients
 from idunno.gateway.applications.core.runs import SLO_MISSED, ApplicationResponse
@@ -24,6 +23,7 @@ from idunno.gateway.inference.core.request import Body
 from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, prefers_async
 from idunno.gateway.protocols.common.stage_names import hide_models
 from idunno.scheduler.api.calls import JOB_ID_CHARS, OUTPUTS, JobInfo, JobRequest
+from idunno.scheduler.api.durable import StoredResponse
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster

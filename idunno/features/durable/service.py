@@ -25,9 +25,9 @@ from idunno.coordinator.state_machine.schema.commands import CompleteTask
 from idunno.coordinator.state_machine.schema.effects import JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord
-from idunno.features.durable.api import StoredResponse
 from idunno.gateway.inference.core.request import DEADLINE_S
 from idunno.scheduler.api.calls import PREDICT, PredictFile
+from idunno.scheduler.api.durable import StoredResponse
 from idunno.sdfs.client.file_client import FileClient, source_of
 from idunno.wire.calls import Actor, Caller, Role, send_all
 

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.features.doctor.api import Findings
-from idunno.features.gpus.core.devices import DeviceUse
+from idunno.models.hosted.devices import DeviceUse
 from idunno.wire.calls import Method, Role
 
 TRIAL_S: Final = 60.0

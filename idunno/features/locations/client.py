@@ -17,7 +17,7 @@ from idunno.features.locations.api import (
     RemoveLocation,
 )
 from idunno.features.locations.core.rights import normalized
-from idunno.features.locations.core.urls import as_folder
+from idunno.jobs.urls import as_folder
 from idunno.wire.calls import Empty
 
 

@@ -8,8 +8,8 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
-from idunno.features.gpus.core.devices import why_not_on_gpu
-from idunno.features.machines.api import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models.hosted.devices import why_not_on_gpu
+from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.kinds import FoundModel
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
 

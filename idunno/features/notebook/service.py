@@ -11,7 +11,7 @@ from idunno.base.errors import PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import deployer_of
-from idunno.features.notebook.api import CHECK_EXAMPLE, ExampleAnswer, ExampleStep
+from idunno.scheduler.api.example_check import CHECK_EXAMPLE, ExampleAnswer, ExampleStep
 from idunno.wire.calls import Call, Peers, Registrar, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.host import ModelHost

@@ -23,12 +23,12 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     Share,
     Transfer,
 )
-from idunno.features.datasets.core.manifest import is_output_name
-from idunno.features.locations.core.urls import SDFS
 from idunno.features.owners import api
 from idunno.features.owners.api import ChangeOwner, ListOwners, OwnerChange, OwnerPage, Ownership
 from idunno.features.schedules.service.records import Settings
 from idunno.features.schedules.service.service import ScheduleService
+from idunno.jobs.datasets.manifest import is_output_name
+from idunno.jobs.urls import SDFS
 from idunno.wire.calls import Call, Registrar, Role, left_s
 
 

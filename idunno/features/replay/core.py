@@ -7,9 +7,9 @@ from __future__ import annotations
 import builtins
 from typing import Final
 
-from idunno.features.replay.api import Replay
 from idunno.models.columns import listed
 from idunno.models.signature import Signature
+from idunno.scheduler.api.replay import Replay
 
 UNREADABLE: Final = "input not accepted"
 PARAMETER: Final = "parameter not accepted"

@@ -22,11 +22,11 @@ from idunno.base.ids import NodeId
 from idunno.base.text import one_line
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, STRICT_REFUSAL, ModelRecord
-from idunno.features.replay import api
 from idunno.features.replay.core import ANSWERS_NONE, CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
 from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.membership.core.messages import MemberView
 from idunno.models.signature import Signature
+from idunno.scheduler.api import replay as api
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Peers, Registrar, Role
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels

@@ -12,7 +12,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.structs import AsDataclass
-from idunno.features.datasets.api import DatasetSpec
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.wire.calls import Actor, Empty, Method, Role
 
 _ZONE: Final = re.compile(r"[A-Z][A-Za-z0-9_+/-]{0,63}")  # not "localtime", which differs between nodes

@@ -10,7 +10,7 @@ from idunno.base.text import document_text
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Section, group
 from idunno.cli.common.running import note, result, usage, work
-from idunno.features.secrets.core.variables import BYTES_MAX, check_name
+from idunno.models.hosted.variables import BYTES_MAX, check_name
 
 
 @group("secret", section=Section.MODELS, brief="secrets for models", example="idunno secret ls")

@@ -10,9 +10,9 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from idunno.base import text
-from idunno.features.secrets.core.masking import Mask
-from idunno.features.secrets.core.variables import checked_variables
+from idunno.ipc.masking import Mask
 from idunno.models import model_toml
+from idunno.models.hosted.variables import checked_variables
 from idunno.models.kinds.launch import launch_of
 from idunno.models.signature import Signature
 

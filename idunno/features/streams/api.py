@@ -1,11 +1,13 @@
 # The client RPCs for streams, and their types. They are stable: fields may only be added.
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
-from idunno.base.structs import AsDataclass
+from idunno.jobs.stream import MAX_FAILURES as MAX_FAILURES
+from idunno.jobs.stream import StreamInfo as StreamInfo
+from idunno.jobs.stream import StreamSpec as StreamSpec
 from idunno.wire.calls import Empty, Method, Role
 
 BATCH_MESSAGES_MAX: Final = 2_000
@@ -18,36 +20,6 @@ STOP_S: Final = 5.0
 """A stream's process has this long to finish its batch when it is told to stop."""
 STREAMS_MAX: Final = 64
 """Each stream is a process, and one node may have to run them all."""
-MAX_FAILURES: Final = 100
-
-
-class StreamSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
-    """What an admin has asked for. It holds no secrets."""
-
-    name: str
-    model: str  # or an application
-    source: str
-    target: str
-    dead_letters: str
-    group: str  # the consumer group, which holds the offsets
-    start: Literal["earliest", "latest"] = "earliest"  # where a group without offsets begins
-    max_failures: int = MAX_FAILURES  # if the model fails on more messages in a row, the stream waits; 0: never
-
-
-class StreamInfo(StreamSpec, frozen=True, kw_only=True):
-    """A stream's settings and its state."""
-
-    state: str  # starting | running | waiting | paused
-    node: str = ""  # the name of the one that has it
-    lag: int | None = None  # messages that are not committed; None: unknown
-    succeeded: int = 0  # since its node took it
-    failed: int = 0  # the dead letters since then
-    takeovers: int = 0  # how often it has moved, or its node has restarted
-    reason: str = ""  # why it waits or is paused, or that it runs but writes only dead letters
-
-    @property
-    def spec(self) -> StreamSpec:
-        return StreamSpec(**{name: getattr(self, name) for name in StreamSpec.__struct_fields__})
 
 
 class AddStream(msgspec.Struct, frozen=True):

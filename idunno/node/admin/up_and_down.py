@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import Conflict, DiskFailed, InvalidArgument
-from idunno.features.machines.api import NO_LABELS, checked_labels
+from idunno.models.hosted.needs import NO_LABELS, checked_labels
 from idunno.node.admin.background import spawn
 from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.admin.local_ports import HOST, bind_problem, free_addresses, parse_served, ports_of, with_served

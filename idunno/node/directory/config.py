@@ -15,10 +15,10 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.toml_writer import toml_value
 from idunno.features.gpus.core.settings import GpuSettings, parse_settings
-from idunno.features.machines.api import checked_labels
 from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.protocols.registry import check_protocol
+from idunno.models.hosted.needs import checked_labels
 from idunno.node.system.disk import replace_file
 
 HTTP_ADDRESSES_MAX: Final = 64

@@ -13,11 +13,10 @@ from idunno.coordinator.state_machine.schema.names import input_of, job_of
 from idunno.coordinator.state_machine.schema.records import target_of
 from idunno.features.accuracy import api as accuracy
 from idunno.features.batches import api as batches
-from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS
-from idunno.features.pipelines.api import GET_PIPELINE
 from idunno.models.signature import SIGNATURES
 from idunno.scheduler.api import calls as scheduler
-from idunno.scheduler.api.applications import APPLICATIONS
+from idunno.scheduler.api.applications import APPLICATIONS, GET_PIPELINE
+from idunno.scheduler.api.durable import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS
 from idunno.sdfs.core import api as files
 from idunno.wire.calls import Method
 from idunno.wire.http_keys import FEEDBACK, GRANTS, JOBS, METRICS, PREDICT, Rights

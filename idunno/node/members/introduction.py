@@ -15,7 +15,7 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import UpdateNode
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
-from idunno.features.machines.api import NEEDS_SINCE, Resources
+from idunno.models.hosted.needs import NEEDS_SINCE, Resources
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import Actor, Role
 

@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import ModelRecord
-from idunno.features.canary.api import CanaryReport
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
+from idunno.scheduler.api.canary import CanaryReport
 
 OF_A_KIND_MAX: Final = 5
 NO_WORKER_S: Final = 30.0

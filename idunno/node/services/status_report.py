@@ -18,11 +18,11 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.api import Attention, Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
-from idunno.features.canary.api import CanaryReport
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.attention import BrokenApplication, UnreadyModel, attention, shortened
+from idunno.scheduler.api.canary import CanaryReport
 
 BLOCKS_SHOWN_MAX: Final = 100
 

@@ -11,7 +11,6 @@ import pyarrow.ipc
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.core.pieces import TYPE, Types
 from idunno.formats import cells
 from idunno.formats.arrow_types import common_type, converted
 from idunno.inputs.common.column_matching import column_spec, fold_name
@@ -19,6 +18,7 @@ from idunno.inputs.tables.arrow_columns import NATIVE
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.schemas import dtype_of
+from idunno.jobs.datasets.pieces import TYPE, Types
 from idunno.models.columns import listed
 from idunno.models.results import ESTIMATORS
 from idunno.models.signature import TEXT, Signature, takes_frame

@@ -9,7 +9,6 @@ from itertools import pairwise
 from typing import Any
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.core.pieces import Layout, Span, TextRange
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common import decompression
 from idunno.inputs.common.record_file import HEAD_BYTES_MAX, RecordFile
@@ -17,6 +16,7 @@ from idunno.inputs.common.rows import HEAD_ROWS, NoRows, Reader
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.json_files import NotJson
 from idunno.ipc.control import Inspect, Inspected
+from idunno.jobs.datasets.pieces import Layout, Span, TextRange
 from idunno.models import options
 from idunno.runner.datasets.reading import open_table
 

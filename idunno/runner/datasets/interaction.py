@@ -9,9 +9,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.api import DatasetSpec
-from idunno.features.datasets.core.pieces import GROUPED
 from idunno.inputs.common.rows import Budget, Chunk, RowId
+from idunno.jobs.datasets.pieces import GROUPED
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models import parameters
 from idunno.models.batching import BatchPolicy, Reason
 from idunno.models.kinds import kind

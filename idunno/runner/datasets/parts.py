@@ -11,11 +11,11 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.core.pieces import GROUPED, Scoring
 from idunno.formats import arrow_arrays, cells, forms, outputs, writers
 from idunno.formats.outputs import Form, Values, Vector
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
+from idunno.jobs.datasets.pieces import GROUPED, Scoring
 from idunno.models.results import Block
 from idunno.runner.datasets.input_types import as_fixed, schema_of
 from idunno.runner.datasets.reading import check_columns

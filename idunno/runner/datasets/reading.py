@@ -9,7 +9,6 @@ from itertools import accumulate
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
-from idunno.features.datasets.core.pieces import GROUPED, Piece
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.record_file import RecordFile
@@ -19,6 +18,7 @@ from idunno.inputs.formats import Opened, open_by_content
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines
+from idunno.jobs.datasets.pieces import GROUPED, Piece
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.plans import Plan

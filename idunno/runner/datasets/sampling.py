@@ -11,14 +11,14 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
-from idunno.features.datasets.api import DatasetSpec
-from idunno.features.datasets.core.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.formats import forms, outputs
 from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.ipc.control import Count, FixOutputs, Run, Sample, Sampled
+from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models import options, parameters, plans
 from idunno.models.batching import BatchPolicy
 from idunno.models.columns import listed

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.core.pieces import Scoring, options_of
 from idunno.ipc.control import Count, Counted, Ran, Run
+from idunno.jobs.datasets.pieces import Scoring, options_of
 from idunno.models import plans
 from idunno.models.plans import Plan
 from idunno.models.results import column_labels

@@ -14,12 +14,12 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.core.pieces import Types
 from idunno.formats.arrow_types import common_type
 from idunno.inputs.common.rows import HEAD_ROWS, Budget, read_fast
 from idunno.inputs.tables.arrow_columns import NativeEvidence
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.schemas import Evidence
+from idunno.jobs.datasets.pieces import Types
 from idunno.models.signature import TEXT, Column
 from idunno.runner.datasets.input_types import arrow_type, has_optional_columns, hold_parquet, null_counts
 from idunno.runner.datasets.reading import SplitReader

@@ -17,10 +17,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.features.pipelines.core import params_by_step
 from idunno.formats import stages
 from idunno.formats.ensembles import Member
 from idunno.ipc.control import Direct, Directed, Skipped, StepCall
+from idunno.jobs.pipeline import params_by_step
 from idunno.models import envelopes, options, results
 from idunno.models.options import Options
 from idunno.runner.pipelines.task_rows import TaskRows

@@ -9,10 +9,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.features.datasets.core.pieces import Scoring
-from idunno.features.pipelines.core import common_labels
 from idunno.inputs.common.rows import Bad
 from idunno.ipc.control import Direct, Directed
+from idunno.jobs.datasets.pieces import Scoring
+from idunno.jobs.pipeline import common_labels
 from idunno.models import options, results
 from idunno.models.results import Block
 from idunno.runner.interface.model import Results

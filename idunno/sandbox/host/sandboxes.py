@@ -21,8 +21,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from idunno.features.gpus.core.devices import Gpu
 from idunno.ipc.spawn import INHERITED, VARIABLES
+from idunno.models.hosted.devices import Gpu
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.child.readable import holder_of, node_python

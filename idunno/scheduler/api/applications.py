@@ -7,8 +7,9 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.structs import AsDataclass
-from idunno.features.machines.api import ANY_NODE, Needs
+from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.needs import ANY_NODE, Needs
 from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
 from idunno.wire.calls import Empty, Method, Role
 
@@ -243,3 +244,14 @@ SPREAD_NEWS: Final = Method("routes.spread", Empty, Empty, Role.USER, provisiona
 """It returns when every node's gateway has seen all changes that were acknowledged before."""
 HEAR_S: Final = 2.0
 """How long SPREAD_NEWS waits for a node. A dead one is detected after about this time."""
+
+
+class GetPipeline(msgspec.Struct, frozen=True):
+    name: str
+
+
+class FoundPipeline(msgspec.Struct, frozen=True):
+    pipeline: Pipeline | None  # None: a job takes the name for that of a model
+
+
+GET_PIPELINE: Final = Method("job.pipeline", GetPipeline, FoundPipeline, Role.READER)

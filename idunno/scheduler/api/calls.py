@@ -8,12 +8,12 @@ import msgspec
 
 from idunno.base.structs import AsDataclass
 from idunno.coordinator.api import Attention
-from idunno.features.canary.api import CanaryRule
-from idunno.features.datasets.api import DatasetInfo
-from idunno.features.machines.api import CPU, StatedNeeds
-from idunno.features.pipelines.api import Pipeline
-from idunno.features.replay.api import Replay
+from idunno.jobs.datasets.spec import DatasetInfo
+from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.needs import CPU, StatedNeeds
+from idunno.scheduler.api.canary import CanaryRule
+from idunno.scheduler.api.replay import Replay
 from idunno.wire.calls import Empty, Method, Role
 
 # -- models ----------------------------------------------------------------------------------------

@@ -18,8 +18,6 @@ from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, awaits_example, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
-from idunno.features.canary.api import SET_RULE, SetCanaryRule
-from idunno.features.canary.core import rules
 from idunno.features.drift.api import SET_REFERENCE, PutReference
 from idunno.features.drift.core import reference
 from idunno.scheduler.api.applications import (
@@ -46,6 +44,7 @@ from idunno.scheduler.api.applications import (
     trial_of,
 )
 from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
+from idunno.scheduler.api.canary import SET_RULE, SetCanaryRule, encode_rule
 from idunno.scheduler.core.common.application_records import record_of, thousandths, with_tracking
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.handlers.models import check_batch_size
@@ -152,7 +151,7 @@ class ApplicationCalls:
         return await self._propose(command, call)
 
     async def set_rule(self, call: Call[SetCanaryRule]) -> Empty:
-        await self._propose(c.SetRule(call.request.model, rules.encode(call.request.rule)), call)
+        await self._propose(c.SetRule(call.request.model, encode_rule(call.request.rule)), call)
         return Empty()
 
     async def set_reference(self, call: Call[PutReference]) -> Empty:

@@ -23,9 +23,8 @@ from idunno.coordinator.state_machine.schema.commands import SINCE, CancelJob, F
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
-from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest
-from idunno.features.pipelines.api import GET_PIPELINE, FoundPipeline, GetPipeline
 from idunno.models import options
+from idunno.scheduler.api.applications import GET_PIPELINE, FoundPipeline, GetPipeline
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,
@@ -45,6 +44,7 @@ from idunno.scheduler.api.calls import (
     Submit,
     TaskCounts,
 )
+from idunno.scheduler.api.durable import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.handlers.models import check_batch_size

@@ -37,10 +37,9 @@ from idunno.coordinator.state_machine.schema.commands import (
 )
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, UPSTREAM, ModelFile, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
-from idunno.features.canary.core import rules
-from idunno.features.gpus.core.devices import why_not_on_gpu
-from idunno.features.machines.api import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.access import NO_ACCESS
+from idunno.models.hosted.devices import why_not_on_gpu
+from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
@@ -67,6 +66,7 @@ from idunno.scheduler.api.calls import (
     UndeployModel,
     Versions,
 )
+from idunno.scheduler.api.canary import encode_rule
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX
@@ -180,7 +180,7 @@ class ModelCalls:
             workers_max=request.workers_max,
             trial=request.trial,
             strict=request.strict,
-            rule=rules.encode(request.rule),
+            rule=encode_rule(request.rule),
             keep_owner=request.keep_owner,
             has_example=request.has_example,
             needs=needs,

@@ -31,8 +31,8 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.coordinator.views import paused
-from idunno.features.datasets.api import DatasetInfo, DatasetSpec
-from idunno.features.replay import api as replays
+from idunno.jobs.datasets.spec import DatasetInfo, DatasetSpec
+from idunno.scheduler.api import replay as replays
 from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelWorker, TaskCounts, outage_in_words
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS
 from idunno.scheduler.core.dispatch.dispatch import Dispatch

@@ -39,8 +39,8 @@ from idunno.coordinator.state_machine.schema.names import (
 )
 from idunno.coordinator.state_machine.state.ledger import FINISHED, JOBS_MAX
 from idunno.coordinator.state_machine.state.trash import TrashEntry, expired
-from idunno.features.batches.core.names import record_beside
 from idunno.models.signature import SIGNATURES
+from idunno.sdfs.core.batch_records import record_beside
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import ENVIRONMENTS, WHEEL_LISTS, environment_folder
 from idunno.sdfs.core.training_names import record_of

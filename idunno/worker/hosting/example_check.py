@@ -10,8 +10,8 @@ import asyncio
 from typing import Final
 
 from idunno.base.errors import IdunnoError
-from idunno.features.notebook.api import REQUEST_BYTES_MAX, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.models.signature import Signature, encode
+from idunno.scheduler.api.example_check import REQUEST_BYTES_MAX, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.worker.hosting.replays import VersionRefused
 from idunno.worker.hosting.runner import Runner
 

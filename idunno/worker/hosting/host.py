@@ -25,7 +25,7 @@ from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, ModelFailed, NotReady
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.features.gpus.core.devices import DeviceUse, why_not_on_gpu
+from idunno.models.hosted.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S

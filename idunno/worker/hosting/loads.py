@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Protocol
 
 from idunno.base.errors import NotReady
 from idunno.base.tasks import begin, end, is_set_within
-from idunno.features.gpus.core.devices import Gpu
+from idunno.models.hosted.devices import Gpu
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step

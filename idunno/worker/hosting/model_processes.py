@@ -11,8 +11,8 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.ipc.control import Loaded
+from idunno.models.hosted.devices import DeviceUse, Gpu
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Kind
 from idunno.models.signature import Signature

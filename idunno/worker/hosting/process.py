@@ -26,9 +26,6 @@ from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFa
 from idunno.base.os_errors import reason
 from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
-from idunno.features.datasets.core.pieces import Scoring
-from idunno.features.gpus.core.devices import Gpu
-from idunno.features.secrets.core.masking import Mask
 from idunno.ipc import control
 from idunno.ipc.control import (
     SOURCES_MAX,
@@ -62,8 +59,11 @@ from idunno.ipc.control import (
     Surveyed,
 )
 from idunno.ipc.last_lines import LastLines, MaskedOutput
+from idunno.ipc.masking import Mask
 from idunno.ipc.spawn import STACK_SIGNAL, ending
+from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import model_toml
+from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.web import SHUTDOWN_S, WEB
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s

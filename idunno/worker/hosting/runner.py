@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from idunno.base.errors import ModelFailed
-from idunno.features.datasets.core.pieces import Scoring
-from idunno.features.gpus.core.devices import Gpu
 from idunno.ipc.control import (
     Answered,
     Continue,
@@ -26,6 +24,8 @@ from idunno.ipc.control import (
     Skipped,
     Surveyed,
 )
+from idunno.jobs.datasets.pieces import Scoring
+from idunno.models.hosted.devices import Gpu
 from idunno.models.signature import Signature
 
 

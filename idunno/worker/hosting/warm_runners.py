@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.tasks import is_set_within
-from idunno.features.gpus.core.devices import Gpu
+from idunno.models.hosted.devices import Gpu
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.hosting.runner import Network, Runner, RunnerFactory
 

@@ -15,10 +15,10 @@ from sklearn.preprocessing import FunctionTransformer
 import idunno
 from idunno.client.connection.base import new_request
 from idunno.client.serving.model_files import put_model
-from idunno.features.notebook.api import CHECK_EXAMPLE, ExampleStep
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
 from idunno.scheduler.api.calls import DEPLOY, LOAD, DeployModel, LoadModel
+from idunno.scheduler.api.example_check import CHECK_EXAMPLE, ExampleStep
 from tests.cluster.harness import Cluster, until
 from tests.cluster.terminal import Terminals
 from tests.cluster.users import log_in

@@ -13,9 +13,9 @@ import pytest
 
 from idunno.base.errors import Conflict
 from idunno.connectors.s3.client import buckets
-from idunno.features.locations.core.store import ABSENT
 from idunno.features.locations.main.objects import ObjectStore
 from idunno.features.locations.service import transfers
+from idunno.jobs.store import ABSENT
 from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import Handler, MockAws, error
 from tests.connectors.s3.proxy import Proxy

@@ -14,7 +14,7 @@ import pytest
 
 from idunno.base.open_files import USUAL_MAX, raise_limit
 from idunno.features.doctor.core.findings import of_machines
-from idunno.features.gpus.core.devices import Device, Gpu
+from idunno.models.hosted.devices import Device, Gpu
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.examination import examine
 from idunno.runtimes.trees import build

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from idunno.features.datasets.core.manifest import MANIFEST, SUCCESS
-from idunno.features.locations.core.store import STAGED
+from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS
+from idunno.jobs.store import STAGED
 from idunno.scheduler.api.calls import JobInfo
 from idunno.sdfs.core.block_id import block_id
 from tests.simulation.datasets.site import Site

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from unittest.mock import AsyncMock, patch
 
-from idunno.features.datasets.core import manifest
-from idunno.features.datasets.service import commit, plan
-from idunno.features.datasets.service.output import Output
+from idunno.jobs.datasets import manifest
+from idunno.worker.datasets import commit, plan
+from idunno.worker.datasets.output import Output
 from tests.simulation.datasets.trials import Case
 
 _delete, _write = Output.delete, Output.write

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from itertools import count
 
-from idunno.features.datasets.api import DATASET_REPORT, START_DATASET, DatasetSpec, GetReport, StartDataset
+from idunno.features.datasets.api import DATASET_REPORT, START_DATASET, GetReport, StartDataset
 from idunno.features.locations.api import ADD_LOCATION, AddLocation, Location
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.scheduler.api.calls import CANCEL, GET_JOB, GetJob, JobInfo, JobRequest
 from idunno.sdfs.client.file_client import source_of
 from tests.simulation.clients import Client, Promises

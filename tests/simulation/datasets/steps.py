@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable
 
-from idunno.features.locations.core.store import STAGED, Store
+from idunno.jobs.store import STAGED, Store
 from tests.simulation.datasets.site import Site
 from tests.simulation.machine import Machine
 

@@ -8,8 +8,8 @@ import pytest
 
 from idunno.base.errors import Unavailable
 from idunno.coordinator.refounding import Founding, refound
-from idunno.features.datasets.core.manifest import SUCCESS
 from idunno.features.locations.api import REMOVE_LOCATION, RemoveLocation
+from idunno.jobs.datasets.manifest import SUCCESS
 from tests.simulation.datasets.trials import tell
 from tests.simulation.dumps import begin_from
 from tests.support.state_machine import machine_from, snapshot_of

@@ -10,8 +10,8 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from idunno.base.errors import Unavailable
-from idunno.features.datasets.core import inputs
 from idunno.features.locations.api import REMOVE_LOCATION, RemoveLocation
+from idunno.jobs.datasets import inputs
 from tests.simulation.clients import Client, Promises
 from tests.simulation.datasets.checked_site import CheckedSite
 from tests.simulation.datasets.site import ROOTS

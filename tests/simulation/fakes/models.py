@@ -19,7 +19,6 @@ import msgspec
 from idunno.base.disk import Disk
 from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
-from idunno.features.datasets.core.pieces import GROUPED, Layout, Scoring, TextRange, Types
 from idunno.ipc.control import (
     Continue,
     Counted,
@@ -33,6 +32,7 @@ from idunno.ipc.control import (
     Sample,
     Sampled,
 )
+from idunno.jobs.datasets.pieces import GROUPED, Layout, Scoring, TextRange, Types
 from idunno.models.signature import Signature
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.runner import ModelDied

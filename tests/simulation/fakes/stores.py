@@ -14,8 +14,8 @@ from itertools import count
 
 from idunno.base.disk import Disk
 from idunno.base.errors import NotFound
-from idunno.features.locations.core.store import ABSENT, Copy, Entry, check_read, check_replaces, staged_name
-from idunno.features.locations.core.urls import split
+from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, staged_name
+from idunno.jobs.urls import split
 
 
 class Lake:

@@ -14,7 +14,7 @@ from idunno.client.connection.base import new_request
 from idunno.coordinator.api import UpgradeResponse
 from idunno.coordinator.state_machine.schema.commands import AddToken, AddUser, Command, RaiseVersion
 from idunno.coordinator.state_machine.schema.records import UserRecord
-from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest
+from idunno.scheduler.api.durable import SUBMIT_REQUEST, DurableRequest
 from idunno.wire.calls import Actor, Role
 from tests.simulation.machine import Machine
 from tests.simulation.scenario import Cluster, make

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from idunno.coordinator.api import STATUS, Status
-from idunno.features.datasets.api import DatasetSpec
 from idunno.features.schedules.api import ADD_SCHEDULE, RUN_SCHEDULE, AddSchedule, RunSchedule, ScheduleSpec
 from idunno.features.schedules.service import launcher, records
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.wire.calls import Actor, Role
 from tests.simulation.clients import Client, Promises
 from tests.simulation.scenarios.support import node_of

@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import replace
 from functools import partial
 
-from idunno.features.gpus.core.devices import Device, Gpu
-from idunno.features.machines.api import StatedNeeds
+from idunno.models.hosted.devices import Device, Gpu
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.scheduler.api.calls import EXPLAIN, Explain
 from tests.simulation.scenario import Cluster, make
 from tests.simulation.scenarios.support import lead, node_of

@@ -46,8 +46,8 @@ from idunno.coordinator.state_machine.schema.roster_commands import SetPresence 
 from idunno.coordinator.state_machine.schema.roster_commands import SetTimeBack as SetTimeBack
 from idunno.coordinator.state_machine.schema.roster_commands import TakeDigest as TakeDigest
 from idunno.coordinator.state_machine.schema.roster_commands import UpdateNode as UpdateNode
-from idunno.features.machines.api import ANY_NODE, Needs
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.needs import ANY_NODE, Needs
 
 FORMAT: Final = 1
 

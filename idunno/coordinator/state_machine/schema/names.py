@@ -98,3 +98,13 @@ def job_of(name: str) -> str | None:
     """The job to which the file `name` belongs, as input or output; None if it belongs to none."""
     parts = name.split("/")
     return parts[2] if len(parts) >= 4 and parts[:2] == [".idunno", "jobs"] else None
+
+
+def splits_file(job: str, plan: str) -> str:
+    return f"{job_directory(job)}splits-{plan}"
+
+
+def manifest_file(job: str, plan: str) -> str:
+    """The planned manifest, compressed. Another attempt at planning may have replaced the one in
+    the output."""
+    return f"{job_directory(job)}manifest-{plan}"

@@ -14,9 +14,10 @@ import msgspec
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
-from idunno.features.machines.api import ANY_NODE, Needs, Resources
-from idunno.features.pipelines.api import Pipeline
+from idunno.jobs.datasets.spec import Receipt as Receipt
+from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.needs import ANY_NODE, Needs, Resources
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
@@ -237,7 +238,7 @@ class ModelRecord(Record, frozen=True):
     failure_is_final: bool = False
     # These are written from state machine version 6 on.
     strict: bool = False  # a worker refuses the version unless it passes its replay
-    replay: bytes = b""  # the result (features/replay/api.py)
+    replay: bytes = b""  # the result (scheduler/api/replay.py)
     reference: bytes = b""  # the profile of its training table (features/drift/core/reference.py)
     is_upstream: bool = False  # an admin has deployed it as kind UPSTREAM, so its process may use the network
     deployer: str = ""  # if that is not the owner; written from state machine version 7 on
@@ -281,14 +282,6 @@ class Output(Record, frozen=True):
 class Attempt(Record, frozen=True):
     node: NodeId
     error: str
-
-
-class Receipt(Record, frozen=True):
-    """The part that a task of a dataset job has written."""
-
-    version: str
-    rows: int = 0
-    errors: int = 0  # of those rows
 
 
 class TaskRecord(Record, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import NodeRecord, Record, TokenRecord, UserRecord
-from idunno.features.machines.api import UNREPORTED, Resources
+from idunno.models.hosted.needs import UNREPORTED, Resources
 
 
 class Genesis(Record, frozen=True, tag="genesis"):

@@ -61,7 +61,7 @@ from idunno.coordinator.state_machine.state.job_tasks import (
     job_rows,
     task_count,
 )
-from idunno.features.pipelines.api import Pipeline
+from idunno.jobs.pipeline import Pipeline
 
 JOBS_MAX: Final = 100_000
 """The limit for all jobs. Finished jobs count until they are forgotten."""

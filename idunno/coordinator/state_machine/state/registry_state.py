@@ -49,7 +49,7 @@ class Decision(Record, frozen=True):
     version: int
     promoted: bool
     at_ms: int
-    report: bytes  # features/canary/api.py
+    report: bytes  # scheduler/api/canary.py
 
 
 class ModelState(Record, frozen=True):

@@ -32,8 +32,8 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.schema.results import Done, NodeAdded, UserAdded
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.leaps import Leaps
-from idunno.features.machines.api import UNREPORTED, Resources
 from idunno.models.hosted.access import checked_ports
+from idunno.models.hosted.needs import UNREPORTED, Resources
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.http_keys import GRANTS, check_rights
 

@@ -9,27 +9,16 @@ from __future__ import annotations
 
 import re
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Final
 
-from idunno.coordinator.state_machine.schema.names import JOBS, job_directory
-from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.coordinator.state_machine.schema.names import job_directory
+from idunno.sdfs.core.batch_records import FOLDERS
 
 FILE: Final = "file-"
 BATCH: Final = "batch_"
 OUTPUT: Final = "output"
 ERRORS: Final = "errors"
-_FOLDERS: Final = f"{JOBS}@"
-# "record" sorts after "input", so the expiry removes the content while the record says that it may.
-_record: Final = re.compile(rf"{re.escape(_FOLDERS)}\w+\.([\w-]+)/record-(\d+)-(\d+)").fullmatch
 _id: Final = re.compile(rf"({FILE}|{BATCH})([0-9a-f]{{32}})(?:-({OUTPUT}|{ERRORS}))?").fullmatch
-
-
-class Record(NamedTuple):
-    id: str
-    name: str
-    created_ms: int  # of the file or batch
-    written_ms: int
-    kept_ms: int  # from then on
 
 
 def parse_id(text: str, prefix: str) -> tuple[str, str]:
@@ -50,7 +39,7 @@ def deleted_name(job: str, kind: str) -> str:
 
 def of_user(user: str) -> str:
     """What the names of the user's folders begin with."""
-    return f"{_FOLDERS}{blake2b(user.encode(), digest_size=16).hexdigest()}."
+    return f"{FOLDERS}{blake2b(user.encode(), digest_size=16).hexdigest()}."
 
 
 def content_name(user: str, file: str) -> str:
@@ -59,15 +48,3 @@ def content_name(user: str, file: str) -> str:
 
 def record_name(user: str, id_: str, created_ms: int, kept_ms: int) -> str:
     return f"{of_user(user)}{id_}/record-{created_ms}-{kept_ms}"
-
-
-def record_at(namespace: Namespace, name: str) -> Record | None:
-    found, stored = _record(name), namespace.find(name)
-    return Record(found[1], name, int(found[2]), stored.created_ms, int(found[3])) if found and stored else None
-
-
-def record_beside(namespace: Namespace, name: str) -> Record | None:
-    """The record in the folder of `name`. Attempts at the same moment may have written several: the
-    first name counts."""
-    names = namespace.names(f"{name.rpartition('/')[0]}/record-", "", 1)[0] if name.startswith(_FOLDERS) else []
-    return record_at(namespace, names[0]) if names else None

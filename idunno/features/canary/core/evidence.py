@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from idunno.base.latency import Timing, merge, percentile_s, timing_of
 from idunno.features.accuracy.api import CLASSIFICATION, Accuracy, AccuracyDay
-from idunno.features.canary.api import CanaryRule
 from idunno.features.canary.core.pairs import Sample
 from idunno.features.canary.core.sequential import Bets
+from idunno.scheduler.api.canary import CanaryRule
 
 PERMILLE: Final = 950
 NOISE_S: Final = 0.005

@@ -4,11 +4,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-import msgspec
-
 from idunno.base.errors import InvalidArgument
 from idunno.base.times import parse_duration_s
-from idunno.features.canary.api import CanaryRule
+from idunno.scheduler.api.canary import CanaryRule
 
 EXAMPLE: Final = "errors=1%,latency=50%,accuracy=2%,time=10m"
 LIMITS: Final = ("errors", "latency", "accuracy")
@@ -56,11 +54,3 @@ def duration(seconds: float) -> str:
         if seconds and not seconds % size:
             return f"{seconds / size:.10g}{unit}"
     return f"{seconds:.10g}s"
-
-
-def encode(rule: CanaryRule | None) -> bytes:
-    return b"" if rule is None else msgspec.msgpack.encode(rule)
-
-
-def decode(content: bytes) -> CanaryRule:
-    return msgspec.msgpack.decode(content, type=CanaryRule)

@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 
 from idunno.base.latency import percentile_s
 from idunno.features.accuracy.api import CLASSIFICATION
-from idunno.features.canary.api import CanaryCheck, CanaryRule
 from idunno.features.canary.core.evidence import PERMILLE, Evidence, Losses
 from idunno.features.canary.core.rules import duration
 from idunno.features.canary.core.sequential import FAILED, OPEN, PASSED, compare
+from idunno.scheduler.api.canary import CanaryCheck, CanaryRule
 
 UNDECIDED, PROMOTED, ROLLED_BACK = "undecided", "promoted", "rolled back"
 LABELS_MIN: Final = 100

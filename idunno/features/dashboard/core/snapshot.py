@@ -12,8 +12,8 @@ import msgspec
 from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core.traffic import Charts
-from idunno.features.datasets.api import DatasetInfo, FailedFile
-from idunno.features.gpus.core.devices import Device
+from idunno.jobs.datasets.spec import DatasetInfo, FailedFile
+from idunno.models.hosted.devices import Device
 from idunno.wire.calls import Actor, Role
 
 JOBS_SHOWN: Final = 30

@@ -16,8 +16,8 @@ from idunno.coordinator.state_machine.schema.effects import Effect, JobChanged, 
 from idunno.coordinator.state_machine.schema.records import DatasetRun, JobRecord
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.features.dashboard.core.snapshot import DatasetRow, ScheduleRow
-from idunno.features.datasets.api import DatasetReport, FailedFile
 from idunno.features.schedules.api import ScheduleInfo
+from idunno.jobs.datasets.spec import DatasetReport, FailedFile
 from idunno.scheduler.state.views import dataset_info
 
 RUNS_MAX: Final = 50

@@ -15,10 +15,10 @@ from idunno.features.expect.client.names import may_be_output
 from idunno.features.expect.client.outcome import Outcome
 from idunno.features.expect.client.outputs import MissingOutput, ServedOutputs, comparisons
 from idunno.features.expect.client.table import ExpectedTable
-from idunno.features.notebook.api import STEP_BYTES_MAX, STEP_S, ExampleAnswer
 from idunno.features.notebook.client.gate import Encode, Gate
 from idunno.inputs.common.column_matching import column_spec
 from idunno.models.signature import Signature
+from idunno.scheduler.api.example_check import STEP_BYTES_MAX, STEP_S, ExampleAnswer
 
 REQUEST_ROWS: Final = 4_096
 """The most that a request may have."""

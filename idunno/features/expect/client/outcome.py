@@ -10,7 +10,7 @@ from idunno.base.text import one_line, some_of
 from idunno.features.expect.client.names import is_id
 from idunno.features.expect.client.table import ExpectedTable
 from idunno.features.expect.client.values import Comparison
-from idunno.features.notebook.api import TOLERANCE
+from idunno.scheduler.api.example_check import TOLERANCE
 
 ROWS_SHOWN: Final = 10
 CELLS_SHOWN: Final = 3

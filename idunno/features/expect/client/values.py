@@ -14,8 +14,8 @@ from decimal import Decimal
 from statistics import median_low
 from typing import Any, Final, TypeAlias
 
-from idunno.features.notebook.api import OF_LARGEST, RELATIVE
 from idunno.inputs.common.cells import number
+from idunno.scheduler.api.example_check import OF_LARGEST, RELATIVE
 
 DECIMALS_MAX: Final = 12
 ROUNDING_MAX: Final = 0.01

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from idunno.features.doctor.api import Finding
-from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.features.gpus.core.steps import Step
+from idunno.models.hosted.devices import DeviceUse, Gpu
 
 
 def described(use: DeviceUse) -> str:

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.gpus.core.devices import CUDA, VULKAN, Gpu
+from idunno.models.hosted.devices import CUDA, VULKAN, Gpu
 
 GPUS_MAX: Final = 16
 

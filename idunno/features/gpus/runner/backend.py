@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any, Protocol, cast
 
-from idunno.features.gpus.core.devices import Device, Gpu
+from idunno.models.hosted.devices import Device, Gpu
 
 
 class Backend(Protocol):

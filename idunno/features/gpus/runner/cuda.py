@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
-from idunno.features.gpus.core.devices import CUDA, Device, Gpu
+from idunno.models.hosted.devices import CUDA, Device, Gpu
 
 PROVIDER: Final = "CUDAExecutionProvider"
 FALLBACK_ADVICE: Final = (

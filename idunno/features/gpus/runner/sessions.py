@@ -17,10 +17,10 @@ import numpy as np
 from idunno.base.errors import ModelFailed
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
-from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.features.gpus.core.steps import Step
 from idunno.features.gpus.runner.backend import backend_named
 from idunno.features.gpus.runner.comparison import differences
+from idunno.models.hosted.devices import DeviceUse, Gpu
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.one_call import call_raw
 from idunno.runner.batching.synthetic import sample_rows

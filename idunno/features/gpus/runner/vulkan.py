@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import ModelFailed
-from idunno.features.gpus.core.devices import VULKAN, Device, Gpu
+from idunno.models.hosted.devices import VULKAN, Device, Gpu
 
 PROVIDER: Final = "WebGpuExecutionProvider"
 FALLBACK_ADVICE: Final = "update the Vulkan driver"

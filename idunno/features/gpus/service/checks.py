@@ -14,9 +14,9 @@ from idunno.base.ids import NodeId
 from idunno.features.doctor.api import Finding, Findings
 from idunno.features.gpus.api import CHECK_GPUS, CHECK_S, TRIAL_S, CheckGpus
 from idunno.features.gpus.core import findings
-from idunno.features.gpus.core.devices import Gpu
 from idunno.features.gpus.core.settings import Discovered
 from idunno.features.gpus.core.steps import Step, step_in
+from idunno.models.hosted.devices import Gpu
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.runner import RunnerFactory

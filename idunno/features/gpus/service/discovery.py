@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from idunno.base.os_errors import reason
 from idunno.base.text import one_line
-from idunno.features.gpus.core.devices import Gpu
 from idunno.features.gpus.core.settings import Discovered, GpuSettings, allowed
 from idunno.ipc.spawn import child_environment, ending
+from idunno.models.hosted.devices import Gpu
 from idunno.sandbox.child.readable import holder_of
 
 log = logging.getLogger("idunno.node")

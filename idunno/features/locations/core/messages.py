@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from idunno.features.locations.core.store import Copy, Entry
+from idunno.jobs.store import Copy, Entry
 
 PAGE_FILES: Final = 1000
 """The most files or copies in one message."""

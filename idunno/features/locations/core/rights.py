@@ -11,7 +11,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.features.locations.api import Location
-from idunno.features.locations.core.urls import SDFS, as_folder, contains
+from idunno.jobs.urls import SDFS, as_folder, contains
 from idunno.wire.calls import Actor, Role
 
 _REPLACES: Final = ", and repeats each --write and --user that the location has, because this replaces it"

@@ -15,7 +15,9 @@ from typing import Final
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.base.tasks import for_each, in_thread, stop_if_cancelled
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
-from idunno.features.locations.core.store import (
+from idunno.features.locations.main.copying import PLAIN, closing_descriptor, copy_range, local_file, os_error
+from idunno.features.locations.main.walking import directory_at, entry_at, entry_of, is_empty, sync, walk
+from idunno.jobs.store import (
     ABSENT,
     SPECIAL,
     STAGED,
@@ -26,9 +28,7 @@ from idunno.features.locations.core.store import (
     staged_name,
     written_meanwhile,
 )
-from idunno.features.locations.core.urls import FILE, contains, split
-from idunno.features.locations.main.copying import PLAIN, closing_descriptor, copy_range, local_file, os_error
-from idunno.features.locations.main.walking import directory_at, entry_at, entry_of, is_empty, sync, walk
+from idunno.jobs.urls import FILE, contains, split
 
 THREADS_PER_REQUEST: Final = 4
 """They hide the round trips of a network file system."""

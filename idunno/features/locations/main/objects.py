@@ -25,9 +25,9 @@ from idunno.base.tasks import begin, for_each, in_thread
 from idunno.connectors.s3.client.buckets import READ_S, REQUEST_S, Bucket
 from idunno.connectors.s3.client.settings import Settings, find_settings
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
-from idunno.features.locations.core.store import ABSENT, Copy, Entry, check_read, check_replaces, written_meanwhile
-from idunno.features.locations.core.urls import S3
 from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, local_file
+from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, written_meanwhile
+from idunno.jobs.urls import S3
 
 RANGE_BYTES: Final = 8 * 1024 * 1024
 AT_ONCE: Final = 32

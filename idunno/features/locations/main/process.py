@@ -16,10 +16,10 @@ from idunno.base.errors import Cancelled, IdunnoError, InternalError
 from idunno.connectors.registry import CONNECTORS
 from idunno.features.locations.core import messages
 from idunno.features.locations.core.messages import REQUESTS_MAX, Operation, Request, Response
-from idunno.features.locations.core.store import check_count
-from idunno.features.locations.core.urls import FILE
 from idunno.features.locations.main.copying import os_error
 from idunno.features.locations.main.folders import THREADS_PER_REQUEST, SharedFolder
+from idunno.jobs.store import check_count
+from idunno.jobs.urls import FILE
 
 if TYPE_CHECKING:
     from idunno.features.locations.main.objects import ObjectStore

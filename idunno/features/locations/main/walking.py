@@ -16,9 +16,9 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unavailable
 from idunno.base.tasks import stop_if_cancelled
-from idunno.features.locations.core.store import SPECIAL, Entry, check_count
-from idunno.features.locations.core.urls import FILE, contains
 from idunno.features.locations.main.copying import closing_descriptor, os_error
+from idunno.jobs.store import SPECIAL, Entry, check_count
+from idunno.jobs.urls import FILE, contains
 
 NODE_KEYS: Final = ("cluster.key", "node.key")
 DEPTH_MAX: Final = 100

@@ -21,7 +21,7 @@ from idunno.base.errors import IdunnoError, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Log
 from idunno.features.locations.api import Location, LocationCheck
-from idunno.features.locations.core.store import ABSENT, Entry, External, Store, staged_name
+from idunno.jobs.store import ABSENT, Entry, External, Store, staged_name
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role
 from idunno.wire.fan_out import ask_all
 

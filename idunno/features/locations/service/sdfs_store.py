@@ -21,8 +21,8 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.features.locations.core.messages import PAGE_FILES
-from idunno.features.locations.core.store import Copy, Entry, check_count, check_read, check_replaces, written_meanwhile
-from idunno.features.locations.core.urls import SDFS
+from idunno.jobs.store import Copy, Entry, check_count, check_read, check_replaces, written_meanwhile
+from idunno.jobs.urls import SDFS
 from idunno.sdfs.client.file_calls import REQUEST_S
 from idunno.sdfs.client.file_client import FileClient, appending_to
 

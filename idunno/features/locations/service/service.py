@@ -18,12 +18,12 @@ from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.features.audit.service import record_change
 from idunno.features.locations import api
 from idunno.features.locations.core import rights
-from idunno.features.locations.core.store import External, Store
-from idunno.features.locations.core.urls import SDFS, as_folder, canonical
 from idunno.features.locations.service.probes import Probes
 from idunno.features.locations.service.records import LocationRecord, LocationRecords, grant_to
 from idunno.features.locations.service.sdfs_store import SdfsStore
 from idunno.features.locations.service.user_store import UserStore
+from idunno.jobs.store import External, Store
+from idunno.jobs.urls import SDFS, as_folder, canonical
 from idunno.sdfs.client.file_calls import REQUEST_S
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.block_id import Offload

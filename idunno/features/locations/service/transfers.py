@@ -23,8 +23,8 @@ from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.features.locations.core import messages
 from idunno.features.locations.core.messages import PAGE_FILES, REQUESTS_MAX, Operation, Request, Response
-from idunno.features.locations.core.store import Copy, Entry, Store
 from idunno.ipc.spawn import ending
+from idunno.jobs.store import Copy, Entry, Store
 
 log = logging.getLogger("idunno.node")
 

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 
 from idunno.base.errors import InvalidArgument, NoQuorum, NotLeader, NotReady, Unavailable, Unconfirmed
 from idunno.features.locations.core.messages import PAGE_FILES
-from idunno.features.locations.core.store import SPECIAL, Copy, Entry, Store
-from idunno.features.locations.core.urls import as_folder, join, split
+from idunno.jobs.store import SPECIAL, Copy, Entry, Store
+from idunno.jobs.urls import as_folder, join, split
 
 
 class UserStore:

@@ -13,17 +13,17 @@ import numpy as np
 
 from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.base.text import some_of
-from idunno.features.notebook.api import (
-    OF_LARGEST,
-    RELATIVE,
-    STEP_BYTES_MAX,
-    TOLERANCE,
-)
 from idunno.features.notebook.client.example import as_json, dense, row_count, rows_of
 from idunno.features.notebook.client.fitted import PIECE_ROWS, FittedObject
 from idunno.features.notebook.client.gate import Encode, Gate
 from idunno.models.options import Options
 from idunno.models.signature import Signature
+from idunno.scheduler.api.example_check import (
+    OF_LARGEST,
+    RELATIVE,
+    STEP_BYTES_MAX,
+    TOLERANCE,
+)
 
 ROWS_ALONE: Final = 8
 

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
-from idunno.features.notebook.api import CHECK_EXAMPLE, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.models.options import Options
 from idunno.models.signature import Signature, decode
 from idunno.scheduler.api.calls import ModelInfo
+from idunno.scheduler.api.example_check import CHECK_EXAMPLE, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 
 REFUSE_S: Final = 2.0
 

@@ -22,11 +22,11 @@ from idunno.coordinator.owners import transfer_files
 from idunno.coordinator.ports import Log
 from idunno.coordinator.read_rounds import TRANSIENT_ERRORS
 from idunno.coordinator.state_machine.schema.commands import ExpireJob
-from idunno.features.datasets.api import DatasetSpec
-from idunno.features.datasets.core.manifest import is_output_name
-from idunno.features.locations.core.urls import SDFS
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.records import Outcome, Schedule, ScheduleRecords
+from idunno.jobs.datasets.manifest import is_output_name
+from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.urls import SDFS
 from idunno.wire.calls import Actor, Role
 
 log = logging.getLogger("idunno.node")

@@ -14,8 +14,8 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.features.secrets import api
 from idunno.features.secrets.client.env_files import read_env_file
-from idunno.features.secrets.core.variables import READ_AT_START, check_name, checked_variables
 from idunno.models.hosted.access import Access, checked_ports
+from idunno.models.hosted.variables import READ_AT_START, check_name, checked_variables
 from idunno.models.kinds import FoundModel, kind
 from idunno.models.projects.options import ProjectOptions
 from idunno.wire.calls import Empty

@@ -8,7 +8,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
-from idunno.features.secrets.core.variables import checked_variables
+from idunno.models.hosted.variables import checked_variables
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 

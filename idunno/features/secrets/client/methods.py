@@ -11,7 +11,7 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.features.secrets import api
 from idunno.features.secrets.api import SecretInfo
-from idunno.features.secrets.core.variables import check_name, checked_variables
+from idunno.models.hosted.variables import check_name, checked_variables
 from idunno.wire.calls import Empty
 
 POLL_S: Final = 0.25

@@ -18,8 +18,8 @@ from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
 from idunno.features.secrets import api
 from idunno.features.secrets.core.sealing import KEY_FILE, seal, unseal
-from idunno.features.secrets.core.variables import checked_variables
 from idunno.features.secrets.service.key_ring import KeyRing
+from idunno.models.hosted.variables import checked_variables
 from idunno.wire.calls import Call, Empty, Peers, Q, Registrar, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.core.model_memory import Key

@@ -9,9 +9,9 @@ from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
-from idunno.features.machines.api import ANY_NODE, Needs
-from idunno.features.pipelines.api import Pipeline
+from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.needs import ANY_NODE, Needs
 from idunno.wire.calls import Empty, Method, Role
 
 

@@ -12,10 +12,10 @@ import pytest
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.coordinator.state_machine.schema.commands import RaiseVersion
 from idunno.features.locations.api import ADD_LOCATION, AddLocation, Location
-from idunno.features.locations.core.store import ABSENT, STAGED, Copy, Entry
-from idunno.features.locations.core.urls import split
 from idunno.features.locations.service.service import LocationService
 from idunno.features.locations.service.transfers import TransferProcess
+from idunno.jobs.store import ABSENT, STAGED, Copy, Entry
+from idunno.jobs.urls import split
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.wire.calls import Actor, Peer, Role
 from tests.unit.sdfs.world import MB, Coordination, World, content_of, inline

@@ -12,10 +12,10 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDe
 from idunno.coordinator.state_machine.schema.commands import AddUser, RevokeUser
 from idunno.features.doctor.core.locations import of_locations
 from idunno.features.locations.api import CHECK_LOCATIONS, LOCATIONS, REMOVE_LOCATION, RemoveLocation
-from idunno.features.locations.core.store import ABSENT, SPECIAL, Copy, Entry
 from idunno.features.locations.main import folders
 from idunno.features.locations.main.walking import NODE_KEYS
 from idunno.features.locations.service import transfers
+from idunno.jobs.store import ABSENT, SPECIAL, Copy, Entry
 from idunno.node.directory.identity import KEYS
 from idunno.wire.calls import Empty
 from tests.integration.features.locations.support import ADMIN, check_contract, running

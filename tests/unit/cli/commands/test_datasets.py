@@ -10,15 +10,9 @@ from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument, PermissionDenied
 from idunno.features.datasets import client
-from idunno.features.datasets.api import (
-    DATASET_REPORT,
-    START_DATASET,
-    DatasetInfo,
-    DatasetReport,
-    DatasetSpec,
-    FailedFile,
-)
+from idunno.features.datasets.api import DATASET_REPORT, START_DATASET
 from idunno.features.datasets.cli import Progress
+from idunno.jobs.datasets.spec import DatasetInfo, DatasetReport, DatasetSpec, FailedFile
 from idunno.scheduler.api.calls import GET_JOB
 from idunno.wire.calls import Empty
 from tests.support import loops

@@ -10,9 +10,8 @@ from idunno.coordinator.state_machine.dataset_changes import GIVEN_UP_MAX
 from idunno.coordinator.state_machine.permissions import may_read
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
-from idunno.coordinator.state_machine.schema.names import SCHEDULES
+from idunno.coordinator.state_machine.schema.names import SCHEDULES, manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Receipt
-from idunno.features.datasets.core.stored_plan import manifest_file, splits_file
 from tests.support.state_machine import ADMIN, ALICE, BOB, N1, READER, SYSTEM, World, machine_from, snapshot_of, timing
 from tests.unit.coordinator.state_machine.support import fail
 

@@ -8,8 +8,8 @@ from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.features.gpus.core.devices import Device
-from idunno.features.machines.api import Needs, Resources, StatedNeeds
+from idunno.models.hosted.devices import Device
+from idunno.models.hosted.needs import Needs, Resources, StatedNeeds
 from tests.support.state_machine import ADMIN, ALICE, N1, SYSTEM, World, block, machine_from, snapshot_of
 
 SSD, ON_GPU = Needs(("ssd",)), Needs(device="gpu")

@@ -11,10 +11,10 @@ from idunno.base.errors import Unavailable
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.accuracy.api import ACCURACY, Accuracy, AccuracyDay
-from idunno.features.canary.api import CANARY, GetCanary
 from idunno.features.canary.core import rules
 from idunno.features.canary.core.pairs import Sample
 from idunno.features.canary.service import ROUND_S, CanaryService, rolled_back
+from idunno.scheduler.api.canary import CANARY, GetCanary, encode_rule
 from idunno.wire.calls import Actor, Role
 from tests.support.state_machine import ALICE, BOB, N1, N2, SYSTEM, World, block
 
@@ -33,7 +33,7 @@ class Cluster:
         self.world.deployed()
         files = (ModelFile("model.onnx", "new", self.world.put("new", "new"), 10, (block("new"),)),)
         self.world.do(
-            c.Deploy("digits", "onnx", files, 0, 0, 1_000, 0, 0, (N1,), 10, rule=rules.encode(rules.parse(rule))), owner
+            c.Deploy("digits", "onnx", files, 0, 0, 1_000, 0, 0, (N1,), 10, rule=encode_rule(rules.parse(rule))), owner
         )
         self.world.do(c.ReportWorker("digits", 2, N1), SYSTEM)
 

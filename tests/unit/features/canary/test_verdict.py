@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.accuracy.api import Accuracy, AccuracyDay
-from idunno.features.canary.api import CanaryRule
 from idunno.features.canary.core import evidence
 from idunno.features.canary.core.pairs import PAIRS_MAX, Pairs, Sample, merged
 from idunno.features.canary.core.rules import parse, text_of
 from idunno.features.canary.core.sequential import FAILED, PASSED, Bets
 from idunno.features.canary.core.verdict import PROMOTED, ROLLED_BACK, UNDECIDED, verdict
+from idunno.scheduler.api.canary import CanaryRule
 from tests.unit.features.canary.trials import decisions, labels, requests
 
 RULE = CanaryRule(time_s=0)

@@ -15,7 +15,7 @@ from idunno.features.dashboard.core.snapshot import seen_by
 from idunno.features.dashboard.service.datasets import DatasetCounters
 from idunno.features.dashboard.service.metrics import of_datasets
 from idunno.features.dashboard.service.rows import JOBS_MAX, Rows
-from idunno.features.datasets.api import DatasetReport, DatasetSpec, FailedFile
+from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, FailedFile
 from idunno.wire.calls import Actor, Role
 from tests.browser.scenes import Scene, snapshot
 from tests.support.state_machine import ADMIN, BOB, N1, READER, SYSTEM, World, timing

@@ -23,11 +23,11 @@ from idunno.client.serving.predictions import encoded
 from idunno.features.expect.client.check import Expectation
 from idunno.features.expect.client.table import read
 from idunno.features.expect.client.values import Output, compare
-from idunno.features.notebook.api import STEP_BYTES_MAX, ExampleAnswer
 from idunno.features.notebook.client.gate import Gate
 from idunno.ipc.control import Answer
 from idunno.models.kinds import find_model
 from idunno.runner.requests import answer_example
+from idunno.scheduler.api.example_check import STEP_BYTES_MAX, ExampleAnswer
 from idunno.worker.hosting.example_check import ExampleCheck
 from tests.support.python_models import Served, serve, write  # noqa: F401 - a fixture
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.gpus.core.devices import Device, Gpu
 from idunno.features.gpus.core.settings import Discovered, allowed
 from idunno.features.gpus.runner.vulkan import Adapter, gpu_of
+from idunno.models.hosted.devices import Device, Gpu
 from idunno.node.directory.config import NodeConfig, save_config
 
 SMALL, LARGE, SOFTWARE = (

@@ -5,7 +5,7 @@ import pytest
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.features.locations.api import Location
 from idunno.features.locations.core.rights import check_readers, normalized, root_for
-from idunno.features.locations.core.urls import canonical, contains, is_dataset_output, split
+from idunno.jobs.urls import canonical, contains, is_dataset_output, split
 from tests.support.state_machine import ADMIN, ALICE, BOB, READER
 
 LAKE = Location(url="s3://b/lake/", write=("s3://b/lake/out/",), users=("alice", "rita"))

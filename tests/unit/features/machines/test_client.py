@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.machines.api import StatedNeeds
 from idunno.features.machines.client import of_model
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
 

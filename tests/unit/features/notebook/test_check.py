@@ -6,8 +6,8 @@ import math
 
 import pytest
 
-from idunno.features.notebook.api import ExampleStep
 from idunno.features.notebook.client.check import difference
+from idunno.scheduler.api.example_check import ExampleStep
 from idunno.worker.hosting.example_check import ExampleCheck
 from idunno.worker.hosting.replays import VersionRefused
 

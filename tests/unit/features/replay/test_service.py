@@ -5,12 +5,12 @@ from unittest.mock import Mock
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.features.replay.api import Replay, decode
 from idunno.features.replay.core import CRASH, OTHER, SANDBOX, in_words
 from idunno.features.replay.service import REPLAY_S, ROWS, Replayer, ReplayService
 from idunno.ipc.control import Replayed
 from idunno.ipc.replay_page import Record
 from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
+from idunno.scheduler.api.replay import Replay, decode
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.replays import VersionRefused
 from idunno.worker.hosting.runner import ModelDied

@@ -13,9 +13,9 @@ from blake3 import blake3
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset, SubmitDataset
-from idunno.features.datasets.api import DatasetSpec
 from idunno.features.schedules import api
 from idunno.features.schedules.service.service import ScheduleService
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.wire.calls import Empty
 from tests.support.state_machine import ALICE, N1, N2, SYSTEM, World, user
 

@@ -16,9 +16,9 @@ from idunno.base.errors import Corrupt, InvalidArgument
 from idunno.features.secrets.api import SealedEnv
 from idunno.features.secrets.client.deploying import Provisions
 from idunno.features.secrets.client.env_files import read_env_file
-from idunno.features.secrets.core.masking import Mask
 from idunno.features.secrets.core.sealing import seal, unseal
 from idunno.ipc.last_lines import MaskedOutput
+from idunno.ipc.masking import Mask
 from idunno.local.in_child import InChild
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.features.gpus.core.devices import MEMORY_BASE, Device, DeviceUse, Gpu
+from idunno.models.hosted.devices import MEMORY_BASE, Device, DeviceUse, Gpu
 from idunno.worker.core.model_memory import ModelMemory, Step
 
 PLENTY, LATER_MS = 1 << 50, 100_000

@@ -1,0 +1,114 @@
+"""Selects the inputs among the files of a listing, by the rules of any job's folder or prefix."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, cast
+
+from idunno.base.errors import InvalidArgument, NotReady
+from idunno.formats import members, table_parts
+from idunno.formats.detection import kind_of_name
+from idunno.formats.table_parts import Value
+from idunno.jobs import urls
+from idunno.jobs.datasets.pieces import Kind
+from idunno.jobs.store import SPECIAL, Entry
+from idunno.models.columns import listed
+from idunno.models.signature import IMAGE, SPEECH, Signature, takes_files, takes_text
+
+
+class Listing(NamedTuple):
+    folder: str
+    files: Sequence[Entry]
+    is_one_file: bool = False  # the user has named it
+
+
+class Inputs(NamedTuple):
+    folder: str
+    kind: Kind
+    files: list[Entry]
+    partitions: dict[str, dict[str, Value]]  # by relative folder
+    note: str = ""
+
+    @property
+    def keys(self) -> dict[str, str]:
+        """Of the partitions, each with the name of its type."""
+        cells = (cell for values in self.partitions.values() for cell in values.items())
+        types = {key: type(value).__name__ for key, value in cells if value is not None}
+        return {key: types.get(key, "") for key in next(iter(self.partitions.values()))}
+
+
+def folder_of(name: str) -> str:
+    return name[: name.rfind("/") + 1]
+
+
+def media_of(signature: Signature | None) -> members.Media:
+    return members.RECORDINGS if signature is not None and signature.task == SPEECH else members.IMAGES
+
+
+def select_inputs(listing: Listing, signature: Signature | None) -> Inputs:
+    """Raises InvalidArgument."""
+    url, is_one = listing.folder, listing.is_one_file
+    files = [
+        one for one in listing.files if is_one or (members.is_user_file(one.name) and not one.name.endswith("_SUCCESS"))
+    ]
+    if not files:
+        raise InvalidArgument(f"{url} does not exist, or has no files: check the URL, and that all nodes reach it")
+    kind, note = _grouped_kind(files, signature, is_one), ""
+    if kind == "media" and (not takes_files(signature) or media_of(signature) is members.RECORDINGS):
+        places, note = members.choose([file.name for file in files], media_of(signature))
+        files = [files[place] for place in places]
+    elif kind == "documents":
+        others = [file.name for file in files if not _is_text(file)]
+        files, note = (
+            list(filter(_is_text, files)),
+            f"skipped files that are not .txt: {listed(others)}" if others else "",
+        )
+    elif not kind:
+        files = files if is_one else _tables(listing)
+        kind = _table_kind(url, files)
+    for file in files:
+        urls.join(url, file.name)
+        if file.version == SPECIAL:
+            raise InvalidArgument(
+                f"{url}{file.name} is a link, a special file, or has a name that is not UTF-8: replace it"
+            )
+    examples = {folder_of(file.name): file.name for file in files}
+    partitions = table_parts.partitions(url, list(examples.values()))
+    return Inputs(url, kind, files, dict(zip(examples, partitions, strict=True)), note)
+
+
+def _grouped_kind(files: Sequence[Entry], signature: Signature | None, is_one: bool) -> Kind:
+    """A table of labels may lie among images, but a chart beside Parquet parts is not the input."""
+    if signature is None:
+        return ""
+    kinds = {kind_of_name(file.name) for file in files}
+    has_images = "image" in kinds or (kinds == {None} and signature.inputs[0].meaning == IMAGE)
+    if takes_files(signature) or (has_images and "parquet" not in kinds):
+        return "media"
+    are_texts = kinds != {None} and all(_is_text(file) or not kind_of_name(file.name) for file in files)
+    return "documents" if are_texts and not is_one and takes_text(signature) else ""
+
+
+def _is_text(file: Entry) -> bool:
+    return file.name.lower().endswith(".txt")
+
+
+def _tables(listing: Listing) -> list[Entry]:
+    by_name = {file.name: file for file in listing.files}
+    sizes = {file.name: file.size or int(file.version == SPECIAL) for file in listing.files}
+    try:
+        return [by_name[name] for name in table_parts.part_names(listing.folder, sizes) if members.is_user_file(name)]
+    except NotReady as error:
+        raise InvalidArgument(str(error)) from error
+
+
+def _table_kind(url: str, files: Sequence[Entry]) -> Kind:
+    kinds = {file.name: kind for file in files if (kind := kind_of_name(file.name))}
+    for name, kind in kinds.items():
+        if kind not in ("parquet", "csv", "json", "jsonl"):
+            beside = next((f" beside {other}" for other in kinds if kinds[other] != kind), "")
+            raise InvalidArgument(
+                f"{url}{name} cannot be part of a dataset{beside}: give a folder of only Parquet, CSV or JSON Lines "
+                "files, or of only images, recordings or texts"
+            )
+    return cast(Kind, table_parts.common_kind(url, kinds))

@@ -1,0 +1,160 @@
+"""`_manifest.json`: which files of an output folder are parts, and what each was made from.
+
+Whoever may write the folder may have written this file, so nothing in it is trusted.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.jobs import urls
+from idunno.jobs.datasets.pieces import Natural, Span, Types
+from idunno.jobs.datasets.sizing import RowCost
+from idunno.jobs.datasets.spec import DatasetSpec, Receipt
+from idunno.jobs.store import SPECIAL, STAGED, Entry
+
+MANIFEST: Final = "_manifest.json"
+SUCCESS: Final = "_SUCCESS"
+MAGIC: Final = b'{"idunno":'
+BYTES_MAX: Final = 512 * 1024**2
+REMOVED_MAX: Final = 10_000
+_PART_NAME: Final = re.compile(r"(?s).+\.\d{5,6}\.(parquet|csv|jsonl)")
+_OPTIONS: Final = ("keep", "keep_all", "column", "params", "format", "escape_formulas", "schema", "per_file")
+
+Outcomes = Mapping[int, Receipt | str]
+"""Of the tasks that have ended: each one's receipt or error."""
+
+
+class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    name: str
+    state: Literal["pending", "done", "superseded"]  # the last: other parts get its rows
+    inputs: list[Entry]
+    model: str  # a hash of its files, and its version
+    options: str  # a hash of them, and of the types
+    span: Span | None = None  # None: all rows
+    version: str = ""  # its own, if it is done
+    rows: Natural = 0
+    row_errors: Natural = 0
+    error: str = ""  # why it is still pending
+    task: int | None = None  # that writes it, until the run has committed
+    is_orphan: bool = False  # its inputs are gone
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True):
+    idunno: Literal[1] = 1  # the version of this format
+    job: str  # of the last run
+    input: str
+    plan: str  # its id; "" once the run has committed
+    model: str  # as in Part
+    options: dict[str, Any]
+    types: Types
+    is_fixed: bool = False  # a part was written with these types
+    cost: RowCost
+    removed: list[str] = []  # parts that were deleted; a frozen worker may yet write them again
+    parts: list[Part] = []
+
+    @property
+    def options_hash(self) -> str:
+        return hashlib.sha256(msgspec.json.encode((self.options, self.types), order="sorted")).hexdigest()[:16]
+
+
+def is_output_name(name: str) -> bool:
+    """Whether runs write files of such a name."""
+    return name.rpartition("/")[2] in (MANIFEST, SUCCESS) or _PART_NAME.fullmatch(name) is not None
+
+
+def options_of_parts(spec: DatasetSpec, kind: str, keys: Iterable[str]) -> dict[str, Any]:
+    """All besides the model that decides what the parts hold, as it comes back from JSON."""
+    options = {name: getattr(spec, name) for name in _OPTIONS} | {"input_format": kind, "hive_keys": sorted(keys)}
+    return msgspec.json.decode(msgspec.json.encode(options), type=dict[str, Any])
+
+
+def part_name(first_input: str, number: int, suffix: str) -> str:
+    """Readers would skip the part of _DSC0001.JPG."""
+    visible = "/".join(f"part{one}" if one[0] in "._" and "=" not in one else one for one in first_input.split("/"))
+    return f"{visible}.{number:05d}.{suffix}"
+
+
+def first_bytes(job: str) -> bytes:
+    """Of every manifest that this job writes."""
+    return msgspec.json.encode({"idunno": 1, "job": job}).removesuffix(b"}")
+
+
+def encode(manifest: Manifest) -> bytes:
+    """Each part is a line, and a step of its own, between which other threads can run."""
+    content = io.BytesIO()  # a join would need three times the memory
+    content.write(msgspec.json.encode(replace(manifest, parts=[])).removesuffix(b"]}"))
+    for number, part in enumerate(manifest.parts):
+        content.writelines((b",\n" if number else b"\n", msgspec.json.encode(part)))
+    content.write(b"\n]}\n")
+    return content.getvalue()
+
+
+def decode(content: bytes, folder: str) -> Manifest:
+    """Raises InvalidArgument."""
+    try:
+        fields = msgspec.json.decode(content, type=dict[str, msgspec.Raw])
+        lines = msgspec.json.decode(fields.pop("parts", b"null"), type=list[msgspec.Raw])
+        parts = [msgspec.json.decode(line, type=Part) for line in lines]
+        manifest = replace(msgspec.json.decode(msgspec.json.encode(fields), type=Manifest), parts=parts)
+        for name in (*manifest.removed, *(part.name for part in parts)):
+            urls.join(folder, name)
+            if not _PART_NAME.fullmatch(name):
+                raise ValueError(f"{name[:200]!r} is not the name of a part")
+        if len({part.name for part in parts if part.inputs}) < len(parts):
+            raise ValueError("a part is listed twice, or without inputs")
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise InvalidArgument(
+            f"{folder}{MANIFEST} is not a manifest that this version can use ({error}): choose another output, or empty this one"
+        ) from error
+    return manifest
+
+
+def with_outcomes(manifest: Manifest, outcomes: Outcomes) -> Manifest:
+    def updated(part: Part) -> Part:
+        if part.task is None:
+            return part
+        outcome = outcomes.get(part.task, part.error)
+        if isinstance(outcome, str):
+            return replace(part, task=None, error=outcome)
+        return replace(
+            part,
+            task=None,
+            error="",
+            state="done",
+            version=outcome.version,
+            rows=outcome.rows,
+            row_errors=outcome.errors,
+        )
+
+    is_fixed = manifest.is_fixed or any(isinstance(outcome, Receipt) for outcome in outcomes.values())
+    return replace(manifest, is_fixed=is_fixed, parts=[updated(part) for part in manifest.parts])
+
+
+def all_pending(manifest: Manifest) -> Manifest:
+    parts = with_outcomes(manifest, {}).parts
+    return replace(manifest, parts=[replace(part, state="pending") if part.state == "done" else part for part in parts])
+
+
+def check_owns(manifest: Manifest | None, folder: str, files: Iterable[Entry]) -> None:
+    """Raises InvalidArgument if the folder has other files. Hidden ones, such as .DS_Store, are
+    left alone."""
+    own = set() if manifest is None else {MANIFEST, SUCCESS, *manifest.removed, *(part.name for part in manifest.parts)}
+    for file in files:
+        if (file.name not in own or file.version == SPECIAL) and not file.name.rpartition("/")[2].startswith("."):
+            raise InvalidArgument(
+                f"{folder} has files that no run on this input has written, such as {file.name[:200]!r}: move them "
+                "away, or choose an empty folder"
+            )
+
+
+def staged_files(files: Iterable[Entry]) -> list[Entry]:
+    return [file for file in files if STAGED.fullmatch(file.name.rpartition("/")[2])]

@@ -1,0 +1,97 @@
+"""What a node and its sandboxed processes tell each other about the files of a dataset."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Any, Final, Literal, TypeAlias
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.formats.table_parts import Value
+from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.models.options import Options
+from idunno.models.plans import Verdict
+from idunno.models.signature import Column
+
+Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
+Kind: TypeAlias = Literal["", "parquet", "csv", "jsonl", "media", "documents"]
+"""Of an input's files. "": tables whose names do not show their format."""
+GROUPED: Final = ("media", "documents")
+"""Each file of these kinds is one row."""
+INTERACTING: Final = (
+    "the model's rows affect each other, so its results would depend on how the input is split: use --per-file if "
+    "each file is a unit, or set batch = false in model.toml to run each row by itself"
+)
+TYPE: Final = re.compile(r"(bool|int64|float64|string)(?:\[([1-9]\d{0,5}|)\])?")
+"""Of `--schema`."""
+
+
+class TextRange(msgspec.Struct, frozen=True, gc=False):
+    """Whole records of a text file. Their copy has the file's first `head` bytes before them, so
+    that every split detects the same format."""
+
+    head: Natural
+    start: Natural
+    end: Natural
+    row: Natural  # the number of the first record
+
+
+class Span(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The rows [first, last) of a file."""
+
+    first: Natural
+    last: Natural
+    text: TextRange | None = None
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """What one local copy holds: rows of a table, or small files one after another."""
+
+    kind: Kind
+    files: list[tuple[str, int]]  # names and sizes; -1: too large to be copied
+    span: Span | None = None  # None: all rows
+    partition: dict[str, Value] = {}  # the columns that its folders name
+
+
+class Types(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the first run has fixed for all parts. Only sandboxed processes look inside."""
+
+    positional: tuple[str, ...] = ()  # the columns of a model that names none
+    stored: bytes = b""  # the Arrow schema of the model's columns in Parquet
+    frame: tuple[Column, ...] = ()  # of a model that takes any columns
+    kept: bytes = b""  # an Arrow schema
+    outputs: Any = None  # a form (formats/outputs.py)
+    verdict: Verdict | None = None
+    readers: tuple[Types, ...] = ()  # of each model of an application that reads the input
+
+
+class Scoring(msgspec.Struct, frozen=True):
+    """All that a model's process needs to make one part."""
+
+    piece: Piece
+    spec: DatasetSpec
+    types: Types
+    model_version: int
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """The blocks of a table that can be read alone: row groups, or runs of records."""
+
+    rows: list[Natural] = []  # of each block
+    sizes: list[Natural] = []  # the bytes to fetch for each
+    text: TextRange | None = None  # all blocks together, of text that can be divided by bytes
+
+
+def options_of(spec: DatasetSpec) -> Options:
+    return Options(spec.params, spec.column, spec.keep, spec.keep_all)
+
+
+def check_schema(schema: dict[str, str]) -> None:
+    """Raises InvalidArgument."""
+    for name, kind in schema.items():
+        if not TYPE.fullmatch(kind):
+            raise InvalidArgument(
+                f"{kind[:40]!r} is not a type for {name[:80]}: use bool, int64, float64 or string, for lists with [] "
+                "or [LENGTH] after it"
+            )

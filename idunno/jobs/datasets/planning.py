@@ -1,0 +1,183 @@
+"""Compares an input with the last manifest, and decides what a run scores and deletes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import count, islice, pairwise
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.jobs.datasets.inputs import Inputs, folder_of
+from idunno.jobs.datasets.manifest import Manifest, Part, part_name
+from idunno.jobs.datasets.outcome import first_of, obsolete_parts
+from idunno.jobs.datasets.pieces import GROUPED, Layout, Span
+from idunno.jobs.datasets.sizing import Sizer
+from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec
+from idunno.jobs.datasets.stored_plan import Split
+from idunno.jobs.store import ABSENT, Entry
+
+SPLITS_MAX: Final = 500_000
+
+
+class RunPlan(NamedTuple):
+    manifest: Manifest
+    splits: list[Split]
+    report: DatasetReport
+
+
+class Planner:
+    """`manifest` has this run's model, options and types, and the last run's parts. The caller
+    opens the files in `to_divide`, and then calls `plan`."""
+
+    def __init__(
+        self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, output: Mapping[str, Entry], slots: int
+    ) -> None:
+        self._spec, self._inputs, self._manifest, self._output = spec, inputs, manifest, output
+        self._recipe = manifest.model, manifest.options_hash
+        self._files = {file.name: file for file in inputs.files}
+        self._is_grouped = inputs.kind in GROUPED
+        self.dropped: set[str] = set()
+        """Inputs that are gone from groups which are written again. That deletes their rows."""
+        recorded = [part for part in manifest.parts if part.state != "superseded"]
+        self._reused = list(self._reused_groups(recorded) if self._is_grouped else self._reused_tables(recorded))
+        covered = {file.name for part in self._reused for file in part.inputs}
+        self._new = [file for file in inputs.files if file.name not in covered]
+        rows = sum(self._rows(part.inputs, part.span) for part in self._reused if part.state == "pending")
+        self._sizer = Sizer(manifest.cost, rows + self._rows(self._new), slots, spec.batch_size)
+        tables = () if self._is_grouped or spec.per_file else self._new
+        self.to_divide = [file for file in tables if self._sizer.divides(file, has_footer=inputs.kind == "parquet")]
+
+    def plan(self, layouts: Mapping[str, Layout | str]) -> RunPlan:
+        """`layouts`: of each file in `to_divide`, or why it has none. Raises InvalidArgument."""
+        new = self._new_groups() if self._is_grouped else self._new_tables(layouts)
+        parts = {part.name: part for part in (*self._reused, *islice(new, SPLITS_MAX + 1))}
+        if len(parts) > SPLITS_MAX:
+            raise InvalidArgument(
+                f"the input needs more than {SPLITS_MAX:,} parts: score its folders one by one, or raise --batch-size"
+            )
+        # What has failed before goes last, so that it cannot end the run before the rest is tried.
+        failed = {part.name for part in self._manifest.parts if part.error}
+        pending = sorted(
+            (part for part in parts.values() if part.state == "pending"), key=lambda part: part.name in failed
+        )
+        parts |= {part.name: replace(part, task=task) for task, part in enumerate(pending)}
+        others = [self._left_over(part) for part in self._manifest.parts if part.name not in parts]
+        removed = [name for name in self._manifest.removed if name not in parts]
+        manifest = replace(self._manifest, parts=[*parts.values(), *others], removed=removed)
+        return RunPlan(manifest, self._splits(pending), self._report(manifest, pending))
+
+    def _pending(self, name: str, inputs: list[Entry], span: Span | None = None, error: str = "") -> Part:
+        return Part(name, "pending", inputs, *self._recipe, span, error=error)
+
+    def _is_current(self, part: Part) -> bool:
+        if self._spec.all or (self._spec.retry_errors and part.row_errors) or part.state != "done":
+            return False
+        is_intact = part.name in self._output and self._output[part.name].version == part.version
+        return is_intact and (part.model, part.options) == self._recipe
+
+    def _reused_tables(self, recorded: Iterable[Part]) -> Iterator[Part]:
+        """Another model or other options need other splits."""
+        by_file: dict[str, list[Part]] = defaultdict(list)
+        for part in () if self._spec.all else recorded:
+            if part.inputs == [self._files.get(part.inputs[0].name)] and (part.model, part.options) == self._recipe:
+                by_file[part.inputs[0].name].append(part)
+        for parts in by_file.values():
+            if _are_consecutive([part.span for part in parts]) and not all(part.error for part in parts):
+                for part in parts:
+                    yield (
+                        replace(part, is_orphan=False)
+                        if self._is_current(part)
+                        else self._pending(part.name, part.inputs, part.span)
+                    )
+
+    def _reused_groups(self, recorded: Iterable[Part]) -> Iterator[Part]:
+        unclaimed = dict(self._files)
+        for part in recorded:
+            present = [unclaimed.pop(file.name) for file in part.inputs if file.name in unclaimed]
+            if not present:
+                continue
+            gone = {file.name for file in part.inputs if file.name not in self._files}
+            is_same = present == [file for file in part.inputs if self._spec.delete or file.name not in gone]
+            if is_same and self._is_current(part):
+                yield replace(part, is_orphan=False)
+            elif gone and not self._spec.delete and part.name in self._output:
+                raise InvalidArgument(
+                    f"{part.name} must be scored again, and would lose the row of {min(gone)}, which is gone: move "
+                    "that part elsewhere to keep it, or leave out --no-delete"
+                )
+            else:
+                self.dropped |= gone
+                yield self._pending(f"{_stem(part.name)}.{self._spec.format}", present)
+
+    def _new_tables(self, layouts: Mapping[str, Layout | str]) -> Iterator[Part]:
+        for file in self._new:
+            layout = layouts.get(file.name, "")
+            if isinstance(layout, str):
+                yield self._pending(part_name(file.name, 0, self._spec.format), [file], error=layout)
+                continue
+            for number, span in enumerate(self._sizer.spans(layout)):
+                yield self._pending(part_name(file.name, number, self._spec.format), [file], span)
+
+    def _new_groups(self) -> Iterator[Part]:
+        """An old group may still be named after a file that has left it, and now comes back."""
+        taken = {_stem(part.name) for part in self._manifest.parts}
+        by_folder: dict[str, list[Entry]] = defaultdict(list)
+        for file in self._new:
+            by_folder[folder_of(file.name)].append(file)
+        for group in (group for files in by_folder.values() for group in self._sizer.groups(files)):
+            names = (part_name(group[0].name, number, self._spec.format) for number in count())
+            name = next(name for name in names if _stem(name) not in taken)
+            taken.add(_stem(name))
+            yield self._pending(name, group)
+
+    def _left_over(self, part: Part) -> Part:
+        if any(file.name in self._files for file in part.inputs):
+            return replace(part, state="superseded", is_orphan=False)
+        return replace(part, is_orphan=True)
+
+    def _rows(self, files: Sequence[Entry], span: Span | None = None) -> int:
+        if span is not None:
+            return span.last - span.first
+        return len(files) if self._is_grouped else sum(map(self._manifest.cost.rows_of, files))
+
+    def _splits(self, pending: Sequence[Part]) -> list[Split]:
+        last_of_file = {part.inputs[0].name: part for part in pending}
+        return [
+            Split(
+                part=part.name,
+                replaces=self._output[part.name].version if part.name in self._output else ABSENT,
+                inputs=part.inputs,
+                span=part.span,
+                partition=self._inputs.partitions[folder_of(part.inputs[0].name)],
+                files=len(part.inputs) if last_of_file[part.inputs[0].name] is part else 0,
+                rows=self._rows(part.inputs, part.span),
+                error=part.error,
+            )
+            for part in pending
+        ]
+
+    def _report(self, manifest: Manifest, pending: Sequence[Part]) -> DatasetReport:
+        scored = dict.fromkeys(file.name for part in pending for file in part.inputs)
+        names = (*manifest.removed, *(part.name for part in obsolete_parts(manifest, delete=self._spec.delete)))
+        deleted = [name for name in names if name in self._output]
+        return DatasetReport(
+            scored=len(scored),
+            unchanged=len(self._files) - len(scored),
+            deleted=len(deleted),
+            scored_files=first_of(scored) if self._spec.dry_run else [],
+            deleted_parts=first_of(deleted),
+        )
+
+
+def _stem(name: str) -> str:
+    return name.rpartition(".")[0]
+
+
+def _are_consecutive(spans: Sequence[Span | None]) -> bool:
+    known = [span for span in (Span(0, 0), *spans) if span is not None]
+    if len(known) <= len(spans):
+        return len(spans) == 1
+    return all(one.last == other.first <= other.last for one, other in pairwise(known))

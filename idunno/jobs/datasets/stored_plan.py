@@ -1,0 +1,52 @@
+"""The splits of a run, as the planner stores them in SDFS for the workers."""
+
+from __future__ import annotations
+
+import zlib
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from idunno.formats.table_parts import Value
+from idunno.jobs.datasets.pieces import Kind, Span, Types
+from idunno.jobs.store import Entry
+
+PAGE_FILES: Final = 128
+
+
+class Split(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    part: str
+    replaces: str  # the version that the part had when the run was planned
+    inputs: list[Entry]
+    span: Span | None
+    partition: dict[str, Value]
+    files: int  # that count as done with it
+    rows: int  # expected
+    error: str = ""  # with which it fails, because its file could not be divided
+
+
+class StoredPlan(msgspec.Struct, frozen=True):
+    """A worker keeps the pages compressed, since it needs only a few of the splits."""
+
+    folder: str  # of the input
+    kind: Kind
+    types: Types
+    row_s: float
+    pages: list[tuple[int, bytes]]  # each with the number of its first split
+
+    def split(self, number: int) -> Split:
+        first, page = self.pages[bisect_right(self.pages, number, key=lambda page: page[0]) - 1]
+        return msgspec.msgpack.decode(zlib.decompress(page), type=list[Split])[number - first]
+
+
+def pages_of(splits: Sequence[Split]) -> list[tuple[int, bytes]]:
+    pages = []
+    first = files = 0
+    for end, split in enumerate(splits, 1):
+        files += len(split.inputs)
+        if files >= PAGE_FILES or end == len(splits):
+            pages.append((first, zlib.compress(msgspec.msgpack.encode(splits[first:end]))))
+            first, files = end, 0
+    return pages

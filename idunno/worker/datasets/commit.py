@@ -1,0 +1,100 @@
+"""The last task of a run."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping, Set
+
+import msgspec
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, InvalidArgument
+from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset
+from idunno.coordinator.state_machine.schema.names import manifest_file
+from idunno.jobs.datasets import manifest as manifests
+from idunno.jobs.datasets import outcome
+from idunno.jobs.datasets.inputs import select_inputs
+from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
+from idunno.jobs.datasets.spec import DatasetReport
+from idunno.jobs.store import Entry
+from idunno.models.signature import Signature
+from idunno.worker.datasets.run import Run
+from idunno.worker.datasets.source import list_input
+from idunno.worker.storage import stored_files
+
+
+async def commit_run(run: Run, signature: Signature | None) -> CommitDataset:
+    offload, job = run.runs.offload, run.record.job
+    await run.runs.confirm(run.lease)  # so that this node has the outcome of every split
+    outcomes, output = await run.runs.outcomes(run.record), await _settled_output(run)
+    planned = await _planned_manifest(run)
+    manifest = await offload(lambda: outcome.verified(manifests.with_outcomes(planned, outcomes), output))
+    failed, deleted = await offload(lambda: outcome.failed_files(manifest)), list[Entry]()
+    # Readers see the reasons of all jobs, and a file's error may quote its data.
+    error = f"{len(failed):,} of the input's files failed: `idunno results {job}` names them" if failed else ""
+    try:
+        await offload(lambda: manifests.check_owns(manifest, run.spec.output, output.values()))
+        manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys(), signature)
+    except InvalidArgument as refusal:
+        error = error or str(refusal)
+    if error and SUCCESS in output:  # of an earlier attempt, or of a worker that was frozen
+        await run.output.delete([output[SUCCESS]])
+    content = await offload(lambda: manifests.encode(replace(manifest, plan="")))
+    written = await run.output.write(MANIFEST, content, output[MANIFEST])
+    if not error:
+        marker = await run.output.write(SUCCESS, b"", output.get(SUCCESS))
+        if (now := await run.output.stat(MANIFEST)) != written and not await _is_own(run, now):
+            await run.output.withdraw(marker)
+            raise Conflict(f"another run has begun to write {run.spec.output}")
+    report = outcome.report_of(msgspec.json.decode(run.dataset.report, type=DatasetReport), failed, deleted)
+    return CommitDataset(job, run.node, run.lease.task, msgspec.json.encode(report), error)
+
+
+async def check_gone(run: Run, names: Set[str], signature: Signature | None) -> None:
+    """Raises InvalidArgument unless a second listing has inputs, but none of these."""
+    if not names:
+        return
+    listing = await list_input(run.store, run.spec.input)
+    inputs = await run.runs.offload(lambda: select_inputs(listing, signature))
+    if (back := next((file.name for file in inputs.files if file.name in names), None)) is not None:
+        raise InvalidArgument(f"{back} was missing from the input, and is back: nothing was deleted; run again")
+
+
+async def _settled_output(run: Run) -> dict[str, Entry]:
+    """Its files, once no staged one can be published any more."""
+    output = await _own_output(run)
+    if staged := manifests.staged_files(output.values()):
+        await run.output.delete(staged)
+        return await _own_output(run)
+    return output
+
+
+async def _own_output(run: Run) -> dict[str, Entry]:
+    output = await run.output.files()
+    if not await _is_own(run, output.get(MANIFEST)):
+        raise Conflict(
+            f"{run.spec.output}{MANIFEST} was deleted or replaced during the run: is the folder mounted, and "
+            "does another cluster write it?"
+        )
+    return output
+
+
+async def _is_own(run: Run, manifest: Entry | None) -> bool:
+    return manifest is not None and await run.output.begins_with(manifest, manifests.first_bytes(run.record.job))
+
+
+async def _planned_manifest(run: Run) -> Manifest:
+    content, _ = await stored_files.read(run.runs.files, manifest_file(run.record.job, run.dataset.plan))
+    return await run.runs.offload(lambda: manifests.decode(zlib.decompress(content), run.spec.output))
+
+
+async def _delete_obsolete(
+    run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str], signature: Signature | None
+) -> tuple[Manifest, list[Entry]]:
+    """After a failure, only what would leave the rows of a scored file there twice."""
+    obsolete = outcome.obsolete_parts(manifest, delete=run.spec.delete and not failed)
+    obsolete = [part for part in obsolete if failed.isdisjoint(file.name for file in part.inputs)]
+    await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs}, signature)
+    files = [output[name] for name in (*manifest.removed, *(part.name for part in obsolete)) if name in output]
+    await run.output.delete(files)
+    return outcome.without(manifest, obsolete), files

@@ -1,0 +1,162 @@
+"""The first task of a run."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
+from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
+from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord
+from idunno.coordinator.state_machine.state.attempts import are_used_up
+from idunno.jobs.datasets import manifest as manifests
+from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
+from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
+from idunno.jobs.datasets.pieces import GROUPED, Layout
+from idunno.jobs.datasets.planning import Planner, RunPlan
+from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
+from idunno.jobs.store import Entry
+from idunno.models.signature import Signature
+from idunno.worker.datasets.commit import check_gone
+from idunno.worker.datasets.run import Run
+from idunno.worker.datasets.sample import RunSample, sample
+from idunno.worker.datasets.source import Source, list_input
+from idunno.worker.storage import stored_files
+from idunno.worker.storage.signatures import digest
+
+OPENED_AT_ONCE: Final = 4
+
+
+async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample) -> PlanDataset:
+    spec, offload = run.spec, run.runs.offload
+    listing, output = await list_input(run.store, spec.input), await run.output.files()
+    inputs = await offload(lambda: select_inputs(listing, signature))
+    if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
+        raise InvalidArgument("each file of this input is one row, which has no columns: leave out --keep and --column")
+    source, last = run.source(inputs.folder, inputs.kind, signature), await _last_manifest(run, output)
+    model, slots = _model_and_slots(run)
+    options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
+    if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
+        types, cost, note = last.types, last.cost, ""
+        is_fixed = True
+    else:
+        failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
+        sampled, cost = await sample(source, inputs, spec, failed, run_sample)
+        types, note = sampled.types, sampled.note
+        is_fixed = False
+    manifest = Manifest(
+        input=spec.input.removesuffix("/"),
+        job=run.record.job,
+        plan=run.runs.rng.randbytes(8).hex(),
+        model=model,
+        options=options,
+        types=types,
+        is_fixed=is_fixed,
+        cost=cost,
+        removed=last.removed if last else [],
+        parts=last.parts if last else [],
+    )
+    planner = await offload(lambda: Planner(spec, inputs, manifest, output, slots))
+    layouts = await _layouts(run, source, inputs, planner.to_divide)
+    plan = await offload(lambda: planner.plan(layouts))
+    note = "; ".join(filter(None, (inputs.note, note)))
+    done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
+    staged = await offload(lambda: manifests.staged_files(output.values()))
+    is_complete = SUCCESS in output and last is not None and not last.plan
+    if spec.dry_run or (is_complete and not (plan.splits or plan.report.deleted or staged)):
+        return done
+    await check_gone(run, planner.dropped, signature)
+    await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
+    await _store(run, inputs, plan, output.get(MANIFEST))
+    rows = sum(split.rows for split in plan.splits)
+    return replace(done, plan=manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
+
+
+def _model_and_slots(run: Run) -> tuple[str, int]:
+    """What names all that decides the outputs, and how many splits can run at once."""
+    machine, pipeline = run.runs.coordinator.machine, run.lease.pipeline
+
+    def record_of(model: str, version: int) -> ModelRecord:
+        if (record := machine.registry.version(model, version)) is None:
+            raise InvalidArgument(f"model {model} is no longer deployed")
+        return record
+
+    lead = record_of(run.lease.model, run.lease.model_version)
+    nodes = (machine.roster.find(worker.node) for worker in lead.workers)
+    slots = sum(node.slots for node in nodes if node is not None) or 1
+    if pipeline is None:
+        return f"{digest(lead.files)}@{lead.version}", slots
+    files = [digest(record_of(*key).files) for key in pipeline.versions]
+    return hashlib.sha256(msgspec.json.encode((pipeline.stages, pipeline.steps, files))).hexdigest()[:32], slots
+
+
+async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | None:
+    """With what a run that never committed has done. Raises InvalidArgument unless the folder is
+    empty, or the output of this input."""
+    folder, offload = run.spec.output, run.runs.offload
+    if MANIFEST not in output:
+        manifests.check_owns(None, folder, output.values())
+        await run.output.check_not_nested()
+        return None
+    content = await run.output.read(output[MANIFEST])
+    last = await offload(lambda: manifests.decode(content, folder))
+    if last.input != run.spec.input.removesuffix("/"):
+        raise InvalidArgument(f"{folder} has the results of another input, {last.input[:200]}: choose another output")
+    await offload(lambda: manifests.check_owns(last, folder, output.values()))
+    record, outcomes = run.runs.coordinator.machine.ledger.find(last.job), None
+    if last.plan and record is not None and record.dataset is not None and record.dataset.output == folder:
+        if record.discarded:
+            return await offload(lambda: manifests.all_pending(last))
+        if record.dataset.plan == last.plan:
+            outcomes = await run.runs.outcomes(record)
+    return await offload(lambda: manifests.with_outcomes(last, outcomes or {}))
+
+
+async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Entry]) -> dict[str, Layout | str]:
+    """A file that cannot be read gets its error, so that the others go on."""
+    layouts: dict[str, Layout | str] = {}
+    transient: list[IdunnoError] = []
+    left = iter(files)
+    is_last_attempt = are_used_up([*run.record.plan_attempts, Attempt(run.node, "")], run.record)
+
+    async def work() -> None:
+        while not transient and (file := next(left, None)) is not None:
+            try:
+                layouts[file.name] = await source.layout(
+                    file, source.piece([file], inputs.partitions[folder_of(file.name)])
+                )
+            except IdunnoError as error:
+                layouts[file.name] = str(error)
+                if not isinstance(error, InvalidArgument) and not is_last_attempt:
+                    transient.append(error)
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(OPENED_AT_ONCE):
+            group.create_task(work())
+    if transient:
+        raise transient[0]
+    return layouts
+
+
+async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None) -> None:
+    manifest, offload, files = plan.manifest, run.runs.offload, run.runs.files
+    content = await offload(lambda: manifests.encode(manifest))
+    if len(content) > manifests.BYTES_MAX // 2:  # the commit adds to it
+        raise InvalidArgument(
+            "the names of the input's files are too many for one manifest: score its folders one by one"
+        )
+    await run.output.write(MANIFEST, content, replaces)
+    stored = StoredPlan(
+        inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, await offload(lambda: pages_of(plan.splits))
+    )
+    await stored_files.write(files, splits_file(manifest.job, manifest.plan), msgspec.msgpack.encode(stored))
+    await stored_files.write(
+        files, manifest_file(manifest.job, manifest.plan), await offload(lambda: zlib.compress(content, 1))
+    )

@@ -1,0 +1,160 @@
+"""The input of a run: lists it, and copies the bytes that a step needs into a local file."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.formats import table_parts
+from idunno.formats.detection import HEAD_BYTES
+from idunno.formats.table_parts import Value
+from idunno.ipc.control import Inspect, Inspected
+from idunno.jobs import urls
+from idunno.jobs.datasets.inputs import Listing, media_of
+from idunno.jobs.datasets.pieces import GROUPED, Kind, Layout, Piece, Span, TextRange
+from idunno.jobs.store import Copy, Entry, Store
+from idunno.models.signature import Signature
+from idunno.worker.datasets.inspector import Inspector
+from idunno.worker.datasets.scratch import Scratch
+
+TAIL_BYTES: Final = 64 * 1024
+"""Most footers of Parquet fit."""
+SMALL_BYTES: Final = 4 * TAIL_BYTES
+"""Such a file arrives sooner in one request than its needed columns in three."""
+SAMPLE_BYTES: Final = 1024**2
+WINDOW_BYTES: Final = 64 * 1024**2
+"""So much of a text file is scanned at a time."""
+COPY_BYTES_MAX: Final = 4 * 1024**3
+
+
+class Inspectors(NamedTuple):
+    """Two, so that no split waits for a long scan."""
+
+    footers: Inspector
+    texts: Inspector
+
+
+async def list_input(store: Store, url: str) -> Listing:
+    """Raises InvalidArgument for a partition of a table that has a log."""
+    parent, name = urls.split(url)
+    if name and not url.endswith("/"):
+        with suppress(PermissionDenied):  # it is a location's own folder, or the listing says so too
+            if (file := await store.stat(parent, name)) is not None:
+                return Listing(parent, [file], is_one_file=True)
+    folder = urls.as_folder(url)
+    while name:
+        parent, name = urls.split(parent)
+    for log in table_parts.logs_above(folder.removeprefix(parent).removesuffix("/")):
+        with suppress(PermissionDenied):  # a user may have the right to list only the input
+            table_parts.check_no_log(folder, [f"{log}/{file.name}" for file in await store.list(f"{parent}{log}/")])
+    return Listing(folder, await store.list(folder))
+
+
+def _union(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    joined: list[tuple[int, int]] = []
+    for start, end in sorted(ranges):
+        before = joined.pop() if joined and start < joined[-1][1] else (start, end)
+        joined.append((before[0], max(before[1], end)))
+    return joined
+
+
+class Source(NamedTuple):
+    """Its methods raise what Store does, and InvalidArgument for a bad or changed file."""
+
+    store: Store
+    folder: str
+    kind: Kind
+    signature: Signature | None
+    options: bytes
+    scratch: Scratch
+    inspectors: Inspectors
+    others: Sequence[Signature] = ()  # of further models that read the same copy
+
+    def piece(self, files: Sequence[Entry], partition: dict[str, Value], span: Span | None = None) -> Piece:
+        most = media_of(self.signature).bytes_max if self.kind in GROUPED else None
+        sizes = [(file.name, -1 if most and file.size > most else file.size) for file in files]
+        return Piece(self.kind, sizes, span, partition)
+
+    async def copy(self, files: Sequence[Entry], piece: Piece, path: str) -> None:
+        """Make `path` hold the piece."""
+        file = files[0]
+        if self.kind in GROUPED:
+            wanted = [one for one, (_, size) in zip(files, piece.files, strict=True) if size > 0]
+            offsets = accumulate((one.size for one in wanted), initial=0)
+            await self._fetch([Copy(one, 0, one.size, at) for one, at in zip(wanted, offsets, strict=False)], path)
+        elif piece.span is not None and (text := piece.span.text) is not None:
+            await self._fetch([Copy(file, 0, text.head, 0), Copy(file, text.start, text.end, text.head)], path)
+        elif file.size > SMALL_BYTES and (footer := await self._footer(file, piece, path)) is not None:
+            tail = file.size - TAIL_BYTES  # which is there already
+            ranges = list(footer.ranges)
+            for other in self.others:
+                ranges += (await self._replace(signature=other)._inspect(piece, path, file.size)).ranges
+            await self._fetch_ranges(file, [(min(start, tail), min(end, tail)) for start, end in _union(ranges)], path)
+        else:
+            await self._fetch_ranges(file, [(0, file.size)], path)
+
+    async def layout(self, file: Entry, piece: Piece, *, is_sample: bool = False) -> Layout:
+        """`is_sample`: of a text file, the beginning is enough."""
+        async with self.scratch.file() as path:
+            if (footer := await self._footer(file, piece, path)) is not None and footer.layout is not None:
+                return footer.layout
+        layout, end = await self._first_window(file, piece, is_sample)
+        while not is_sample and end < file.size and (text := layout.text) is not None:
+            end = min(file.size, text.end + WINDOW_BYTES)
+            window = replace(piece, span=Span(0, 0, TextRange(text.head, text.end, end, 0)))
+            async with self.scratch.file() as path:
+                await self.copy([file], window, path)
+                more = (await self._inspect(window, path)).layout
+            if more is None or more.text is None or (more.text.end <= text.end and end < file.size):
+                raise InvalidArgument(f"it has a record of more than {WINDOW_BYTES >> 21} MiB after byte {text.end:,}")
+            layout = Layout(layout.rows + more.rows, layout.sizes + more.sizes, replace(text, end=more.text.end))
+        return layout
+
+    async def _first_window(self, file: Entry, piece: Piece, is_sample: bool) -> tuple[Layout, int]:
+        """The layout of the shortest prefix that has one, and where that ends."""
+        sizes = [SAMPLE_BYTES, 8 * SAMPLE_BYTES] if is_sample else []
+        async with self.scratch.file() as path:
+            start = 0
+            for end in (*(size for size in (*sizes, WINDOW_BYTES) if size < file.size), file.size):
+                await self._fetch_ranges(file, [(start, end)], path)
+                if (layout := (await self._inspect(piece, path)).layout) is not None:
+                    return layout, end
+                start = end
+        raise InvalidArgument("its rows cannot be counted")
+
+    async def _footer(self, file: Entry, piece: Piece, path: str) -> Inspected | None:
+        """None: it is not Parquet."""
+        if self.kind not in ("", "parquet") or not file.size:
+            return None
+        tail = min(file.size, TAIL_BYTES)
+        await self._fetch_ranges(file, [(0, min(file.size - tail, HEAD_BYTES)), (file.size - tail, file.size)], path)
+        footer = await self._inspect(piece, path, tail)
+        if footer.layout is None and footer.ranges:
+            await self._fetch_ranges(file, footer.ranges, path)
+            footer = await self._inspect(piece, path, file.size)
+        return None if footer.layout is None else footer
+
+    async def _inspect(self, piece: Piece, path: str, tail: int = 0) -> Inspected:
+        inspector = self.inspectors.footers if tail else self.inspectors.texts
+        return await inspector.inspect(
+            Inspect(self.scratch.disk.local_path(path), piece, self.signature, self.options, tail)
+        )
+
+    async def _fetch_ranges(self, file: Entry, ranges: Sequence[tuple[int, int]], path: str) -> None:
+        await self._fetch([Copy(file, start, end, start) for start, end in ranges if start != end], path)
+
+    async def _fetch(self, copies: Sequence[Copy], path: str) -> None:
+        if sum(copy.end - copy.start for copy in copies) > COPY_BYTES_MAX:
+            raise InvalidArgument(
+                f"more than {COPY_BYTES_MAX >> 30} GiB of it can only be read together: write smaller files or row "
+                "groups, or store text uncompressed"
+            )
+        try:
+            await self.store.fetch(self.folder, copies, path)
+        except Conflict as error:  # no other attempt would get the listed version either
+            raise InvalidArgument(str(error)) from error

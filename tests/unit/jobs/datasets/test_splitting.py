@@ -1,0 +1,156 @@
+"""Files are divided, copied and read by the shipped code, in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import io
+import json
+import os
+import random
+from contextlib import closing
+from itertools import count
+from types import SimpleNamespace
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common import record_file
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.tensors.feeds import feeds
+from idunno.jobs.datasets.sizing import RowCost, Sizer
+from idunno.jobs.store import Entry
+from idunno.models import options
+from idunno.models.signature import Signature, TensorSpec
+from idunno.node.system.disk import RealDisk, ThreadOffload
+from idunno.runner.datasets.inspection import inspect
+from idunno.runner.datasets.reading import SplitReader
+from idunno.runner.jobs.sources import read_chunks
+from idunno.worker.datasets import source as sources
+from idunno.worker.datasets.scratch import Scratch
+
+SIGNATURE = Signature("python", (TensorSpec("x", "float64", (None, 2), 0, columns=("a", "b")),), ())
+OPTIONS = options.Options(keep=("id",))
+
+
+class OneFile:
+    """A store and an inspector."""
+
+    def __init__(self, folder, kind, content):
+        self.folder, self.kind, self.content = folder, kind, content
+        self.file = Entry("t", len(content), "1")
+        self.fetched = []
+
+    async def fetch(self, folder, copies, path):
+        self.fetched.append(sum(copy.end - copy.start for copy in copies))
+        with open(self.folder / path, "r+b") as file:  # noqa: ASYNC230
+            for copy in copies:
+                os.pwrite(file.fileno(), self.content[copy.start : copy.end], copy.offset)
+
+    async def inspect(self, request):
+        return inspect(request)
+
+    async def rows(self, size=0):
+        """Read in splits of this size, or as one."""
+        with closing(ThreadOffload(1, "test")) as offload:
+            scratch = Scratch(
+                SimpleNamespace(disk=RealDisk(str(self.folder), offload), temporary=".", file_numbers=count())
+            )
+            source = sources.Source(
+                self, "", self.kind, SIGNATURE, options.encode(OPTIONS), scratch, sources.Inspectors(self, self)
+            )
+            spans, rows = [None], []
+            if size:
+                spans = Sizer(RowCost(1, 1, 1, 1), 1, 1, size).spans(
+                    await source.layout(self.file, source.piece([self.file], {}))
+                )
+            for piece in (source.piece([self.file], {}, span) for span in spans):
+                async with scratch.file() as path:
+                    await source.copy([self.file], piece, path)
+                    rows += _read(str(self.folder / path), piece)
+        assert not list(self.folder.iterdir())
+        return rows
+
+
+def _read(path, piece):
+    with closing(SplitReader(path, piece, SIGNATURE, OPTIONS)) as reader:
+        for chunk in read_chunks(reader, range(reader.count()), Budget()):
+            groups, _ = feeds(chunk, SIGNATURE)
+            values = {
+                at: repr(row)
+                for one in groups
+                for at, row in zip(one.indices, one.arrays(SIGNATURE.inputs)["x"].tolist(), strict=True)
+            }
+            yield from zip(chunk.ids, chunk.kept["id"].to_pylist(), map(values.get, count()), strict=False)
+
+
+def messy_csv(rng):
+    separator, end = rng.choice(",;\t"), rng.choice(["\n", "\r\n"])
+    odd = [
+        "",
+        separator * 2,
+        "short",
+        f'"two{end}1{separator}2{separator}lines"{separator}1{separator}2',
+        f'"a ""b"""{separator}x{separator}2',
+    ]
+    share = rng.choice([0, 0.001, 0.1])
+    lines = [
+        rng.choice(odd) if rng.random() < share else separator.join([f"{at:05}", f"{at}.5", "1"])
+        for at in range(12_000)
+    ]
+    return rng.choice(["", "\ufeff"]) + end.join([separator.join(["id", "a", "b"]), *lines]) + end * rng.randrange(3)
+
+
+def messy_json(rng):
+    lines = (json.dumps({"id": str(at), "a": at, "b": 1}) for at in range(6_000))
+    return "\n".join(
+        rng.choice(["", "{broken"]) if at > 5 and rng.random() < 0.01 else line for at, line in enumerate(lines)
+    )
+
+
+@pytest.fixture(autouse=True)
+def small_windows(monkeypatch):
+    monkeypatch.setattr(sources, "WINDOW_BYTES", 50_000)
+    monkeypatch.setattr(record_file, "PART_BYTES", 3_000)
+
+
+@pytest.mark.parametrize("seed", range(100 if os.environ.get("IDUNNO_LONG") else 6))
+@pytest.mark.slow
+def test_splits_of_text_have_the_rows_of_the_whole_file(tmp_path, seed):
+    rng = random.Random(seed)
+    file = OneFile(tmp_path, "csv" if seed % 3 else "jsonl", (messy_csv if seed % 3 else messy_json)(rng).encode())
+    rows = asyncio.run(file.rows(rng.randrange(1_000, 3_000)))
+    assert max(file.fetched) < 0.8 * file.file.size
+    assert rows == asyncio.run(file.rows())
+
+
+@pytest.mark.parametrize("encode", [lambda text: gzip.compress(text.encode(), 0), lambda text: text.encode("utf-16")])
+def test_compressed_or_recoded_text_is_divided_by_rows(tmp_path, encode):
+    text = messy_csv(random.Random(1)).lstrip("\ufeff")
+    assert asyncio.run(OneFile(tmp_path, "csv", encode(text)).rows(5_000)) == asyncio.run(
+        OneFile(tmp_path, "csv", text.encode()).rows()
+    )
+
+
+def parquet(rows, group_rows):
+    rng, file = np.random.default_rng(0), io.BytesIO()
+    table = pa.table({name: rng.random(rows) for name in ["a", *(f"unused{at}" for at in range(27)), "b", "id"]})
+    pq.write_table(table, file, row_group_size=group_rows)
+    return table, file.getvalue()
+
+
+def test_only_the_needed_columns_and_row_groups_of_parquet_are_fetched(tmp_path):
+    table, content = parquet(30_000, 10_000)
+    file = OneFile(tmp_path, "parquet", content)
+    assert [row[1] for row in asyncio.run(file.rows(10_000))] == table["id"].to_pylist()
+    assert sum(file.fetched) < 0.15 * len(content)
+
+
+def test_long_footer_is_fetched_and_a_truncated_file_refused(tmp_path):
+    table, content = parquet(500, 10)
+    assert [row[1] for row in asyncio.run(OneFile(tmp_path, "", content).rows(333))] == table["id"].to_pylist()
+    with pytest.raises(InvalidArgument):
+        asyncio.run(OneFile(tmp_path, "parquet", content[:-1]).rows())
