@@ -3,7 +3,7 @@
 # Rule 1: there are few classes. Each has a stable code, and says whether the request may have had
 #         an effect. Its message ends with the next step, if there is one. The message may change,
 #         the code may not.
-# Rule 2: an error crosses the wire as (code, text) and arrives as the class that was raised.
+# Rule 2: an error crosses the wire as (code, text) and arrives as the class that has the code.
 # Rule 3: a bug is an AssertionError. It is logged with its traceback, and never turned into one of
 #         these on purpose.
 from __future__ import annotations
@@ -25,6 +25,17 @@ class InvalidArgument(IdunnoError, ValueError):
     """The request is invalid, whoever sends it and whenever. Fix it before sending it again."""
 
     code, http_status, may_have_happened = "invalid-argument", 400, False
+
+
+class RowsInteract(InvalidArgument):
+    """Rows that were split turn out to affect each other, so the results so far are wrong too."""
+
+    def __init__(
+        self,
+        text: str = "the model's rows affect each other, which the check before the job did not show: set batch = "
+        '"request" in model.toml to run all rows in one call, or batch = false to run each by itself',
+    ) -> None:
+        super().__init__(text)
 
 
 class DecodeError(IdunnoError):
@@ -201,7 +212,7 @@ def _all_classes() -> dict[str, type[IdunnoError]]:
     while todo:
         cls = todo.pop()
         todo.extend(cls.__subclasses__())
-        if cls is not IdunnoError:
+        if cls is not IdunnoError and "code" in vars(cls):
             assert cls.code not in found, f"two errors with code {cls.code}"
             found[cls.code] = cls
     return found

@@ -275,6 +275,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     code: str
     text: str
     recurs: str = ""  # where a load is certain to fail again: "" | here | everywhere
+    rows_interact: bool = False
 
 
 Response: TypeAlias = (

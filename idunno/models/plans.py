@@ -15,11 +15,6 @@ from idunno.models.signature import Column
 
 BYTES_MAX: Final = 32 * 1024
 """The state machine keeps a plan until its job has finished, and each lease carries it."""
-FOUND_LATE: Final = (
-    'the model\'s rows affect each other, which the check before the job did not show: set batch = "request" in '
-    "model.toml to run all rows in one call, or batch = false to run each by itself"
-)
-"""A task with this error fails its whole job: the results of other tasks are wrong too."""
 
 
 class Index(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -29,7 +29,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed
+from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed, RowsInteract
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
 from idunno.features.drift.runner import Sampler
@@ -179,7 +179,7 @@ class ModelRunner:
                     raise AssertionError("a stop has no response")
         except IdunnoError as error:
             recurs = _where_it_recurs(error) if isinstance(request, Load) else ""
-            return Refused(error.code, one_line(str(error)), recurs)
+            return Refused(error.code, one_line(str(error)), recurs, isinstance(error, RowsInteract))
         except OSError as error:
             return Refused(
                 DiskFailed.code, one_line(f"disk error on the worker: {error.strerror or type(error).__name__}")

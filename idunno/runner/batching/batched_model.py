@@ -19,12 +19,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import RowsInteract
 from idunno.inputs.common.rows import CHECK_ROWS, sample_indices
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.openai import Call, Steps
-from idunno.models.plans import FOUND_LATE
 from idunno.models.signature import Signature, declares_tensors
 from idunno.runner.batching import missing_values, one_call, rejections
 from idunno.runner.batching.comparison import Baseline
@@ -71,7 +70,7 @@ class BatchedModel(Model):
 
     def run(self, rows: Group, context: CallContext) -> Results:
         """Raises BatchRejected if no single row is to blame, Resized, Expired, and
-        InvalidArgument if a chunk shows that its job should not have been split."""
+        RowsInteract if a chunk shows that its job should not have been split."""
         if context.unit is Unit.ONE_CALL or (context.policy.whole and context.unit is Unit.REQUEST):
             try:
                 results = self._run_unsplit(rows, context)
@@ -197,7 +196,7 @@ class BatchedModel(Model):
                 raise
             may_interact = context.policy.whole and context.unit is Unit.CHUNK and not rejections.is_oom(error.reason)
         if may_interact and not results.errors and self._takes_copies(rows, context):
-            raise InvalidArgument(FOUND_LATE)
+            raise RowsInteract
         return replace(results, policy=context.policy)
 
     def _run_until_checked(self, rows: Group, context: CallContext) -> tuple[list[Part], CallContext]:

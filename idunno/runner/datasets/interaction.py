@@ -8,14 +8,14 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, RowsInteract
 from idunno.inputs.common.rows import Budget, Chunk, RowId
 from idunno.jobs.datasets.pieces import GROUPED
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models import parameters
 from idunno.models.batching import BatchPolicy, Reason
 from idunno.models.kinds import kind
-from idunno.models.plans import FOUND_LATE, Plan
+from idunno.models.plans import Plan
 from idunno.models.signature import RULES
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.comparison import columns_differ
@@ -63,13 +63,13 @@ def _check(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, count: i
 
 
 def plan_of(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader: SplitReader) -> Plan:
-    """Raises InvalidArgument, with FOUND_LATE if the rows may not be split. A graph whose rows
+    """Raises InvalidArgument, and RowsInteract if the rows may not be split. A graph whose rows
     interact, as by dynamic quantization, runs each alone."""
     plan = verdicts.with_verdict(reader.plan(), policy)
     is_sorting = policy.reason is Reason.SORTS
     interact = plan.one_call or (policy.rows_interact and not is_sorting and kind(model.signature.kind).runs_code)
     if interact and not spec.per_file:
-        raise InvalidArgument(FOUND_LATE)
+        raise RowsInteract
     is_one_call = spec.per_file and reader.piece.kind not in GROUPED and (interact or model.policy.whole)
     if is_one_call and is_sorting:
         raise InvalidArgument(
@@ -88,13 +88,13 @@ class SpotChecks:
         self._least_rows = 2  # of the next chunk that is checked
 
     def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterable[bytes]:
-        """Raises InvalidArgument with FOUND_LATE."""
+        """Raises RowsInteract."""
         policy, count = self._task.context.policy, len(ids)
         if policy.whole and verdicts.is_provisional(policy) and not found.errors and count >= self._least_rows:
             self._least_rows, rows = 4 * count, min(SPOT_ROWS, count // 2)
             # One difference may be rounding at a threshold.
             if all(self._differ(first, found, range(at, at + rows)) for at in (count // 2, 0)):
-                raise InvalidArgument(FOUND_LATE)
+                raise RowsInteract
         return self._encoder.add(first, ids, found, kept)
 
     def finish(self) -> Iterable[bytes]:

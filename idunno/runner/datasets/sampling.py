@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 import pyarrow as pa
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, RowsInteract
 from idunno.formats import forms, outputs
 from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form
@@ -98,8 +98,8 @@ class Sampler:
         try:
             with ExitStack() as stack:
                 types = self._try_all(self._tasks.in_thread(lambda: self._open(stack)))
-        except InvalidArgument as error:
-            raise InvalidArgument(INTERACTING if str(error) == plans.FOUND_LATE else str(error)) from error
+        except RowsInteract as error:
+            raise RowsInteract(INTERACTING) from error
         if self._plan is None or (findings.form == "null" and (self._errors or findings.first_error)):
             raise (
                 self._errors or [InvalidArgument(f"no sampled row fits the model; the first {findings.first_error}")]
@@ -168,9 +168,9 @@ class Sampler:
             self._row_s = self._measure(path, reader, plan)
             self._plan = plan
             self._notes.append("" if plan.one_call else counted.note)
+        except RowsInteract:
+            raise
         except (InvalidArgument, ModelFailed) as error:
-            if str(error) == plans.FOUND_LATE:
-                raise
             kind = InvalidArgument if isinstance(error, InvalidArgument) else ModelFailed
             self._errors.append(kind(f"{reader.piece.files[0][0]}: {error}"))
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument
+from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument, RowsInteract
 from idunno.base.latency import TimingTotal
 from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
 from idunno.inputs.tensors.feeds import feeds
@@ -15,7 +15,7 @@ from idunno.ipc.chunk_size import TaskChunkSize
 from idunno.ipc.control import Ran, Run
 from idunno.models import options, parameters, plans, results
 from idunno.models.batching import BatchPolicy
-from idunno.models.plans import FOUND_LATE, Plan
+from idunno.models.plans import Plan
 from idunno.models.signature import Signature, call_timeout_s, rules_of
 from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import BatchedModel
@@ -224,14 +224,14 @@ class Task:
         return verdict.applied_to(self._model.policy)
 
     def _keep(self, found: BatchPolicy) -> None:
-        """Raises InvalidArgument if this shows too late that the job's rows belong together."""
+        """Raises RowsInteract if this shows too late that the job's rows belong together."""
         before, self.context = self.context.policy, self.context.with_policy(found)
         if found.mode is before.mode and found.axes == before.axes:
             return
         if self._plan.verdict is None or verdicts.applies_to_version(self._model.policy, found):
             self._for_version = self._model.signature.with_batching(found)
         elif verdicts.with_verdict(self._plan, found).one_call:
-            raise InvalidArgument(FOUND_LATE)
+            raise RowsInteract
         else:
             self._tasks.verdict = self._task.path, found
 

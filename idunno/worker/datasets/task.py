@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, RowsInteract
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import Receipt
 from idunno.ipc.control import Counted, Ran, Sample, Sampled
@@ -21,7 +21,7 @@ from idunno.worker.datasets.plan import plan_run
 from idunno.worker.datasets.run import Run, Runs, wanting
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.runner import ModelDied, Runner
-from idunno.worker.tasks.leased_task import CALLS_S, PLAN, JobFailed, LeasedTask, Report, TaskContext
+from idunno.worker.tasks.leased_task import CALLS_S, PLAN, LeasedTask, Report, TaskContext
 from idunno.worker.tasks.poison_rows import no_rows
 
 CRASHES_MAX: Final = 2
@@ -100,10 +100,8 @@ class DatasetTask(LeasedTask):
             self._step("fetched")
             try:
                 ran = await self._score(run, self._context.disk.local_path(path), scoring, plan.row_s)
-            except InvalidArgument as error:
-                if str(error) == plans.FOUND_LATE:
-                    raise JobFailed(INTERACTING) from error
-                raise
+            except RowsInteract as error:
+                raise RowsInteract(INTERACTING) from error
             self._step("computed")
             self._context.on_computed()
         if not ran.size:  # JSON Lines without a row

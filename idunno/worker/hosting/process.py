@@ -22,7 +22,7 @@ from typing import Final, NoReturn, TypeVar
 
 from msgspec.structs import replace
 
-from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, from_code
+from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, RowsInteract, from_code
 from idunno.base.os_errors import reason
 from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
@@ -417,10 +417,11 @@ class ChildRunner:
             self._cpu_use.tasks_s += asyncio.get_running_loop().time() - began_s
         self._step("responded")
         if isinstance(response, Refused):
+            text = one_line(response.text, characters_max=1000)
             code = response.code if response.code in ALLOWED_ERRORS else ModelFailed.code
             if response.recurs and code == ModelFailed.code:
-                raise CodeFailed(one_line(response.text, characters_max=1000), response.recurs)
-            raise from_code(code, one_line(response.text, characters_max=1000))
+                raise CodeFailed(text, response.recurs)
+            raise RowsInteract(text) if response.rows_interact else from_code(code, text)
         if not isinstance(response, kind):
             await self._fail_protocol(f"it sent {type(response).__name__} in response to {type(request).__name__}")
         return response

@@ -7,11 +7,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed, RowsInteract
 from idunno.ipc.control import FixOutputs, Ran, Sample, Sampled
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.jobs.pipeline import params_by_step
-from idunno.models import options, plans
+from idunno.models import options
 from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Lease
 from idunno.worker.datasets.run import Run, Runs
@@ -75,9 +75,9 @@ class PipelineDatasetTask(StagedTask, DatasetTask):
                 async for probe in self._probes(path, Scoring(piece, request.spec, types, 0), SAMPLE_US // len(copies)):
                     types = replace(types, outputs=probe.directed.form)
                     probes.append(probe)
+            except RowsInteract as error:
+                raise RowsInteract(INTERACTING) from error
             except (InvalidArgument, ModelFailed) as error:
-                if str(error) == plans.FOUND_LATE:
-                    raise InvalidArgument(INTERACTING) from error
                 errors.append(error)
             if types.outputs != "null" and probes[-1].ran.timing.sum_us > SLOW_US:
                 break

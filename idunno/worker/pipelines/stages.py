@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument, ModelFailed, NotReady
+from idunno.base.errors import InvalidArgument, ModelFailed, NotReady, RowsInteract
 from idunno.base.latency import timing_of
 from idunno.ipc.control import Continue, Counted, Direct, Directed, Ran, StepCall
 from idunno.jobs.datasets.pieces import Scoring
@@ -112,9 +112,9 @@ class StagedTask(LeasedTask):
             raise PoisonRows([row + offset for row in error.queries], f"{where}: {error.last}") from error
         except ModelFailed as error:
             raise ModelFailed(f"{where}: {error}") from error
+        except RowsInteract:
+            raise
         except InvalidArgument as error:
-            if str(error) == plans.FOUND_LATE:  # it is known by its text
-                raise
             raise InvalidArgument(f"{where}: {error}") from error
 
     async def _pass(self, inputs: Sequence[Input], rows: range, chosen: bytes, split: Scoring | None = None) -> Passed:
@@ -179,7 +179,7 @@ class StagedTask(LeasedTask):
                 if counted.queries != source.rows:
                     raise InvalidArgument(f"it read {source.rows} rows as {counted.queries}")
                 if counted.whole_rows and not self._is_whole:
-                    raise InvalidArgument(plans.FOUND_LATE)
+                    raise RowsInteract
                 ran = await self._run_rows(host, processes, rows, plans.decode(counted.plan), offset)
                 return ran.size, clock() - began_s
 

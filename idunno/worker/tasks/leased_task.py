@@ -17,7 +17,16 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 import msgspec
 
 from idunno.base.disk import Buffer, Disk
-from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
+from idunno.base.errors import (
+    DiskFailed,
+    Exhausted,
+    IdunnoError,
+    InvalidArgument,
+    ModelFailed,
+    NotFound,
+    NotReady,
+    RowsInteract,
+)
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
 from idunno.ipc.control import Ran
@@ -247,8 +256,7 @@ class LeasedTask:
             # No other worker can read such an input either.
             fatal=isinstance(error, InvalidArgument),
             poison=error.queries if isinstance(error, PoisonRows) else [],
-            ends_job=isinstance(error, JobFailed)
-            or (isinstance(error, InvalidArgument) and str(error) == plans.FOUND_LATE),
+            ends_job=isinstance(error, JobFailed | RowsInteract),
         )
         await self._context.call_with_retries(ATTEMPT_FAILED, failed)
 
