@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -25,8 +25,6 @@ DEPTH_MAX: Final = 16
 """Values that are nested deeper are text."""
 PROBABILITIES: Final = frozenset(("probabilities", "probability", "output_probability", "predict_proba", "proba"))
 """What scikit-learn, its ONNX converters and MLServer call the probabilities of classes."""
-PREFIX: Final = "prediction_"
-"""For a name that another column has."""
 LABELS: Final = frozenset(("label", "output_label"))
 
 _TYPES: Final = {
@@ -175,7 +173,7 @@ def count_of(values: Values) -> int:
     return count_of(next(iter(values.values()))) if isinstance(values, dict) else len(values)
 
 
-def _type(form: Form) -> Any:
+def _type(form: Form) -> pa.DataType | None:
     """The Arrow type of one column; None if its values are written as text."""
     if isinstance(form, dict):
         types = {key: _type(part) for key, part in form.items()}
@@ -185,14 +183,14 @@ def _type(form: Form) -> Any:
     return None if form == "mixed" else _TYPES[form]
 
 
-def types(form: Form) -> list[Any]:
+def types(form: Form) -> list[pa.DataType]:
     """The Arrow types of the columns, in the order of `names`."""
     if members := _members(form):
         return [kind for part in members.values() for kind in types(part)]
     return [pa.string() if (kind := _type(form)) is None else kind]
 
 
-def arrays(form: Form, values: Values) -> Iterator[Any]:
+def arrays(form: Form, values: Values) -> Iterator[pa.Array]:
     """The columns of these values, in the order of `names`. NaN is a missing value."""
     if members := _members(form):
         for key, part in members.items():
@@ -208,14 +206,6 @@ def arrays(form: Form, values: Values) -> Iterator[Any]:
         yield array if array.type == kind else array.cast(kind)
     else:
         yield pa.array(as_list(values), kind)
-
-
-def with_errors(columns: Sequence[Any], errors: Mapping[int, str], count: int) -> tuple[list[Any], Any]:
-    """The columns with a missing value at the position of each error, and the column of errors."""
-    failed = np.zeros(count, bool)
-    failed[list(errors)] = True
-    places = pa.array(np.cumsum(~failed) - 1, mask=failed)
-    return [column.take(places) for column in columns], pa.array([errors.get(at) for at in range(count)], pa.string())
 
 
 def as_list(values: Values) -> list[Any]:

@@ -74,7 +74,7 @@ class LocalModel(Predictor):
         return column_function(self)
 
     def _of_table(self, plan: Plan, table: Any) -> Any:
-        from idunno.client.engines import columns, frames, scoring
+        from idunno.client.engines import frames, scoring
         from idunno.formats import forms
 
         partition, form = frames.partition_of(table), self._known_form()
@@ -88,7 +88,7 @@ class LocalModel(Predictor):
                 values, errors = scoring.Scoring(plan, self._backend).outputs(inputs)
             else:
                 values = self._outputs(plan, inputs, tensors=True)
-        outputs = columns.table_of(values, errors, self._given_form or forms.fitting(form, values), plan, kept)
+        outputs = self._table(values, errors, self._given_form or forms.fitting(form, values), kept)
         if kept and len(outputs) != len(partition):
             raise InvalidArgument(f"{plan.model} returned {len(outputs)} outputs for {len(partition)} rows: omit keep")
         return partition.joined(kept, outputs)

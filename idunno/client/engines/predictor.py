@@ -6,16 +6,19 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.engines.backends import Backend, Remote
 from idunno.client.engines.requests import Plan
+from idunno.models.results import column_labels
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from idunno.client.sync import Cluster
     from idunno.formats.outputs import Form, Values
 
@@ -81,7 +84,7 @@ class Predictor:
     def __call__(self, data: Any) -> Any:
         import pyarrow as pa
 
-        from idunno.client.engines import columns, frames, scoring
+        from idunno.client.engines import frames, scoring
 
         if isinstance(data, Iterator):  # Spark's mapInPandas and mapInArrow
             return map(self, data)
@@ -92,13 +95,13 @@ class Predictor:
             blocks = iter([([None] * len(partition), dict[int, str]())])
         else:
             blocks = self._scoring.blocks(scoring.inputs_of(plan, partition))
-        tables = [columns.table_of(values, errors, form, plan, kept) for values, errors in blocks]
+        tables = [self._table(values, errors, form, kept) for values, errors in blocks]
         return partition.joined(kept, pa.concat_tables(tables))
 
     def schema(self, frame: Any = None) -> Any:
         """The schema of the results for a DataFrame of Spark, or a frame of Polars, in that
         library's own type. Without a frame: the Arrow schema of the outputs."""
-        from idunno.client.engines import columns, scoring
+        from idunno.client.engines import scoring
 
         library = type(frame).__module__.partition(".")[0]
         if frame is not None and library not in ("pyspark", "polars"):
@@ -106,11 +109,29 @@ class Predictor:
         if library == "polars":
             return self(import_module("polars").DataFrame(schema=frame.collect_schema())).schema
         kept = [] if frame is None else scoring.kept_names(self._plan, frame.columns)
-        found = columns.table_of([], {}, self._form, self._plan, kept).schema
+        found = self._table([], {}, self._form, kept).schema
         if frame is None:
             return found
         outputs = import_module("pyspark.sql.pandas.types").from_arrow_schema(found)
         return type(outputs)([*(frame.schema[name] for name in kept), *outputs])
+
+    def _table(self, values: Values, errors: Mapping[int, str], form: Form, kept: Sequence[object]) -> pa.Table:
+        """The columns that follow the `kept` ones, named as in a job. Raises ModelFailed."""
+        from idunno.formats.table_builder import QUERY, OutputMisfit, TableBuilder
+
+        builder = TableBuilder(
+            form=form,
+            labels=column_labels(self._plan.signature),
+            is_settled=True,
+            has_error_column=self._plan.error_column,
+            reserved=list(map(str, kept)) or [QUERY],
+        )
+        if errors:
+            values = [value for at, value in enumerate(values) if at not in errors]
+        try:
+            return builder.build(values, errors)
+        except OutputMisfit as error:
+            raise ModelFailed(f"{error}: give the predictor a schema= or a sample= that covers all outputs") from None
 
 
 def is_dask_guessing() -> bool:

@@ -1,7 +1,7 @@
 """Writes a job's table while its results arrive.
 
 The columns are certain only after the last row: a late error adds one, and a late value can widen a
-type. So a draft has the layout of the first rows. It is given up when later rows need another, and
+type. So a draft has the columns of the first rows. It is given up when later rows need others, and
 the table is then written again from its start. Either way the file gets the same bytes.
 """
 
@@ -10,17 +10,19 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import IO
 
-from idunno.client.tables.result_table import Layout, ResultTable
+from idunno.client.tables.result_table import ResultTable
 from idunno.formats import writers
+from idunno.formats.table_builder import TableBuilder
 from idunno.models.results import Block
 
 
 class Draft:
-    """`file` is new, empty and seekable. `format` is csv or parquet. Call `close` in any case."""
+    """The writer of a growing table, as csv or parquet. `file` is new, empty and seekable.
+    Call `close` in any case."""
 
     def __init__(self, table: ResultTable, file: IO[bytes], format: str, *, escape_formulas: bool) -> None:
         self._table, self._file, self._format, self._escape_formulas = table, file, format, escape_formulas
-        self._layout: Layout | None = None
+        self._builder: TableBuilder | None = None
         self._writer: writers.BatchWriter | None = None
         self._written = 0  # the position in the table
 
@@ -48,15 +50,15 @@ class Draft:
         self._writer = None
 
     def _write_new(self) -> None:
-        if self._layout is not None and self._writer is None:  # it was given up
+        if self._builder is not None and self._writer is None:  # it was given up
             return
-        layout = self._table.layout(typed=self._format != "csv")
-        if self._layout is None:
-            self._layout = layout
-            self._writer = writers.batch_writer(self._file, self._format, layout.schema, self._escape_formulas)
-        if self._writer is None or layout != self._layout:
+        builder = self._table.builder(typed=self._format != "csv")
+        if self._builder is None:
+            self._builder = builder
+            self._writer = writers.batch_writer(self._file, self._format, builder.schema, self._escape_formulas)
+        if self._writer is None or builder != self._builder:
             self.close()
             return
-        for batch in self._table.batches_from(self._written, layout):
+        for batch in self._table.batches_from(self._written, builder):
             self._writer.write(batch)
         self._written = self._table.position

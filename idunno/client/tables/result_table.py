@@ -10,7 +10,7 @@ import os
 import tempfile
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import IO, Any, Final, NamedTuple
+from typing import IO, Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -18,6 +18,7 @@ import pyarrow as pa
 from idunno.base.errors import Corrupt, InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.formats import arrow_arrays, cells, outputs, writers
+from idunno.formats.table_builder import QUERY, TableBuilder
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.columns import listed
@@ -29,20 +30,10 @@ VALUES_ROWS: Final = 1_024
 """The outputs of a request that become one block."""
 PREVIEW_COLUMNS: Final = 3
 PREVIEW_CHARACTERS: Final = 200
-QUERY: Final = "query"
-ERROR: Final = "error"
-
-
-class Layout(NamedTuple):
-    """What decides how blocks become batches."""
-
-    schema: Any
-    kept: dict[str, Any]  # each column's type
-    form: outputs.Form
 
 
 class ResultTable:
-    """Add all blocks in order, and then convert or write the table. Use it with `with`."""
+    """A context manager that collects blocks in order, and converts or writes them as one table."""
 
     def __init__(self, keep: Sequence[str] = ()) -> None:
         """`keep`: only these of the kept columns."""
@@ -56,13 +47,13 @@ class ResultTable:
         self.notes: list[str] = []
         self._keep = keep
         self._form: outputs.Form = "null"
-        self._kept: dict[str, Any] = {}  # each column's type; None: text that may be numbers
+        self._kept: dict[str, pa.DataType | None] = {}  # each column's type; None: text that may be numbers
         self._has_errors = self._has_names = False
         self._spool = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 - closed by __exit__
         self._spool.write(results.MAGIC)
         self._joiner = BlockJoiner()
         self._texts = _TextColumns(())
-        self._last_schema: Any = None  # of the kept columns
+        self._last_schema: pa.Schema | None = None  # of the kept columns
 
     def __enter__(self) -> ResultTable:
         return self
@@ -71,7 +62,7 @@ class ResultTable:
         self._spool.close()
 
     def extend(self, blocks: Iterable[Block]) -> None:
-        """Raises Corrupt."""
+        """Add the next blocks. Raises Corrupt."""
         for block in blocks:
             stop_if_cancelled()
             self._form = outputs.merge(self._form, outputs.form_of(outputs.values_of(block)))
@@ -85,7 +76,7 @@ class ResultTable:
             self.rows += block.count
             self._store(self._joiner.add(block, kept))
 
-    def _note_kept(self, schema: Any) -> None:
+    def _note_kept(self, schema: pa.Schema) -> None:
         if self._last_schema is not None and schema.equals(self._last_schema, check_metadata=True):
             return
         self._last_schema = schema
@@ -117,21 +108,16 @@ class ResultTable:
         """The names of the kept columns. Without any, the table begins with the column QUERY."""
         return [name for name in self._keep or self._kept if name in self._kept]
 
-    @property
-    def error_column(self) -> str:
-        """Its name. The table has it only if a row failed."""
-        return unique(ERROR, set(self.kept))
-
     def join_vectors(self, columns_max: int, names: Container[str]) -> None:
         """Make one column of lists of each vector that is longer than this, or has such a name."""
         self._form = outputs.joined(self._form, columns_max, names)
 
-    def to_arrow(self) -> Any:
+    def to_arrow(self) -> pa.Table:
         schema, batches = self.batches(typed=True)
         return pa.Table.from_batches(batches, schema)
 
     def to_pandas(self, index: Any = None) -> Any:
-        """`index` is used if there is a result for each of its rows."""
+        """The table as a DataFrame. `index` is used if there is a result for each of its rows."""
         import pandas
 
         table = self.to_arrow()
@@ -154,18 +140,18 @@ class ResultTable:
         return [[cell and cell[:PREVIEW_CHARACTERS] for cell in row] for row in found[: rows + 1]]
 
     def write(self, file: IO[bytes], format: str, *, escape_formulas: bool = True) -> None:
-        """Raises TooLarge for a sheet, InvalidArgument, OSError."""
+        """Write csv, parquet or xlsx. Raises TooLarge for a sheet, InvalidArgument, OSError."""
         schema, batches = self.batches(typed=format != "csv")
         if format == "xlsx":
             writers.write_xlsx(writers.stoppable(file), schema, batches, self.rows)
         else:
             self.notes += writers.write_all(writers.batch_writer(file, format, schema, escape_formulas), batches)
 
-    def batches(self, *, typed: bool) -> tuple[Any, Iterator[Any]]:
+    def batches(self, *, typed: bool) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         """The schema and the batches. `typed`: kept text becomes numbers if nothing is lost."""
         self.finish()
-        layout = self.layout(typed=typed)
-        return layout.schema, self.batches_from(0, layout)
+        builder = self.builder(typed=typed)
+        return builder.schema, self.batches_from(0, builder)
 
     def finish(self) -> None:
         """No more blocks follow. Raises InvalidArgument."""
@@ -182,23 +168,26 @@ class ResultTable:
         if self.wants_kept and self.rows_without_kept and note not in self.notes:
             self.notes.append(note)
 
-    def layout(self, *, typed: bool) -> Layout:
-        """For the blocks so far."""
+    def builder(self, *, typed: bool) -> TableBuilder:
+        """The builder whose columns hold all blocks so far."""
         kept = {name: self._kept[name] for name in self.kept}
         numbers = self._numbers([name for name, kind in kept.items() if kind is None]) if typed else {}
         kept = {name: numbers.get(name, pa.string()) if kind is None else kind for name, kind in kept.items()}
-        first = kept or {QUERY: pa.string() if self._has_names else pa.int64()}
-        taken = {*first, self.error_column}  # even if no row failed, so that other names do not depend on that
-        names = [unique(name, taken) for name in outputs.names(self._form, self.labels)] if self.has_outputs else []
-        types = outputs.types(self._form) if self.has_outputs else []
-        last = [(self.error_column, pa.string())] if self._has_errors else []
-        return Layout(pa.schema([*first.items(), *zip(names, types, strict=True), *last]), kept, self._form)
+        return TableBuilder(
+            kept=list(pa.schema(kept)),
+            ids=[pa.field(QUERY, pa.string() if self._has_names else pa.int64())],
+            form=self._form if self.has_outputs else None,
+            labels=self.labels,
+            has_error_column=self._has_errors,
+        )
 
-    def batches_from(self, position: int, layout: Layout) -> Iterator[Any]:
-        """Those that were added since the table had this `position`. `layout`: its current one."""
-        return (self._batch(block, layout.kept, layout.schema) for block in self._blocks(position))
+    def batches_from(self, position: int, builder: TableBuilder) -> Iterator[pa.RecordBatch]:
+        """The batches of the blocks that were added since the table had this `position`."""
+        for block in self._blocks(position):
+            leading = _kept_arrays(block, builder.kept) if builder.kept else [self._ids(block)]
+            yield from builder.build(outputs.values_of(block), block.errors, leading).to_batches()
 
-    def _numbers(self, names: list[str]) -> dict[str, Any]:
+    def _numbers(self, names: list[str]) -> dict[str, pa.DataType]:
         """The numeric types of those text columns that have one."""
         if names != list(self._texts.possible):
             self._texts = _TextColumns(names)
@@ -208,23 +197,12 @@ class ResultTable:
             self._texts.position = self.position
         return self._texts.numeric_types()
 
-    def _batch(self, block: Block, kept: dict[str, Any], schema: Any) -> Any:
-        if kept:
-            found = kept_columns(block)
-            columns = [
-                _converted(found[name][1], kind) if name in found else pa.nulls(block.count, kind)
-                for name, kind in kept.items()
-            ]
-        elif block.ids and self._has_names:
-            columns = [arrow_arrays.of_strings(list(map(str, block.ids)))]
-        else:
-            ids = np.array(block.ids, np.int64) if block.ids else np.arange(block.first, block.first + block.count)
-            columns = [_converted(arrow_arrays.of_numbers(ids), schema.types[0])]
-        values = list(outputs.arrays(self._form, outputs.values_of(block))) if self.has_outputs else []
-        errors = pa.nulls(block.count, pa.string())
-        if block.errors:
-            values, errors = outputs.with_errors(values, block.errors, block.count)
-        return pa.RecordBatch.from_arrays([*columns, *values, *[errors][: self._has_errors]], schema=schema)
+    def _ids(self, block: Block) -> pa.Array:
+        """The column QUERY: each row's number or name."""
+        if self._has_names:
+            return arrow_arrays.of_strings(list(map(str, block.ids or range(block.first, block.first + block.count))))
+        ids = np.array(block.ids, np.int64) if block.ids else np.arange(block.first, block.first + block.count)
+        return arrow_arrays.of_numbers(ids)
 
 
 class _TextColumns:
@@ -236,7 +214,7 @@ class _TextColumns:
         self._has_values = set[str]()
 
     def add(self, block: Block) -> None:
-        for name, (_, column) in kept_columns(block).items():
+        for name, column in kept_columns(block).items():
             if self.possible.get(name):
                 stop_if_cancelled()
                 text = cells.to_text(column)
@@ -244,20 +222,26 @@ class _TextColumns:
                 if name not in self._has_values and cells.without_blanks(text).null_count < len(text):
                     self._has_values.add(name)
 
-    def numeric_types(self) -> dict[str, Any]:
+    def numeric_types(self) -> dict[str, pa.DataType]:
         return {name: kinds[0] for name, kinds in self.possible.items() if kinds and name in self._has_values}
 
 
-def kept_columns(block: Block) -> dict[str, tuple[Any, Any]]:
-    """Each field with its array, by a unique name. Raises Corrupt."""
+def kept_columns(block: Block) -> dict[str, pa.Array]:
+    """The block's kept columns, each by a unique name. Raises Corrupt."""
     if (table := _kept_table(block)) is None:
         return {}
     arrays = (column.chunk(0) if column.num_chunks == 1 else column.combine_chunks() for column in table.columns)
-    return dict(zip(_unique_names(table.schema), zip(table.schema, arrays, strict=True), strict=True))
+    return dict(zip(_unique_names(table.schema), arrays, strict=True))
 
 
-def _kept_table(block: Block) -> Any:
-    """None if the block has no kept columns. Raises Corrupt."""
+def _kept_arrays(block: Block, fields: Sequence[pa.Field]) -> list[pa.Array]:
+    """The block's kept columns, with the table's types. Those that it lacks are empty."""
+    found, missing = kept_columns(block), pa.nulls(block.count)
+    return [_converted(found.get(field.name, missing), field.type) for field in fields]
+
+
+def _kept_table(block: Block) -> pa.Table | None:
+    """The validated table of the block's kept columns, if it has any. Raises Corrupt."""
     if not block.kept:
         return None
     try:
@@ -271,7 +255,7 @@ def _kept_table(block: Block) -> Any:
     return table
 
 
-def _unique_names(schema: Any) -> list[str]:
+def _unique_names(schema: pa.Schema) -> list[str]:
     names: dict[str, None] = {}
     for name in schema.names:
         while name in names:
@@ -280,14 +264,14 @@ def _unique_names(schema: Any) -> list[str]:
     return list(names)
 
 
-def _common_type(one: Any, other: Any) -> Any:
-    """JSON may give a column another type in each block. Text holds them all."""
+def _common_type(one: pa.DataType | None, other: pa.DataType | None) -> pa.DataType | None:
+    """The type of a column that has these two in different blocks, as in JSON. None means text."""
     if one is None or other is None:
         return None
     return other if pa.types.is_null(one) else one if pa.types.is_null(other) or one == other else None
 
 
-def _converted(column: Any, kind: Any) -> Any:
+def _converted(column: pa.Array, kind: pa.DataType) -> pa.Array:
     stop_if_cancelled()
     if column.type == kind:
         return column
@@ -295,10 +279,3 @@ def _converted(column: Any, kind: Any) -> Any:
         return pa.nulls(len(column), kind)
     text = cells.to_text(column)
     return text if kind == pa.string() else cells.without_blanks(text).cast(kind)
-
-
-def unique(name: str, taken: set[str]) -> str:
-    while name in taken:
-        name = outputs.PREFIX + name
-    taken.add(name)
-    return name

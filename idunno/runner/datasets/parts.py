@@ -13,6 +13,7 @@ import pyarrow as pa
 from idunno.base.errors import InvalidArgument
 from idunno.formats import arrow_arrays, cells, forms, outputs, writers
 from idunno.formats.outputs import Form, Values, Vector
+from idunno.formats.table_builder import OutputMisfit, TableBuilder
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.jobs.datasets.pieces import GROUPED, Scoring
@@ -27,55 +28,66 @@ LINES_CELLS: Final = 100_000
 
 
 def outputs_of(count: int, found: Results) -> tuple[Form, Values]:
-    """Those of the rows without an error, by name, as any job stores them."""
+    """The form and the values of the outputs of `count` rows, by name."""
+    return forms.by_key(_stored_values(count, found))
+
+
+def _stored_values(count: int, found: Results) -> Values:
+    """The outputs of the rows without an error, as any job stores them."""
     good = count - len(found.errors)
-    return forms.by_key(outputs.values_of(Block(0, good, output_columns(found.columns))) if good else [])
+    return outputs.values_of(Block(0, good, output_columns(found.columns))) if good else []
 
 
 def stored_form(stored: Any) -> Form:
-    """JSON has made a list of each Vector."""
+    """The form in a manifest, whose JSON has made a list of each Vector."""
     if isinstance(stored, dict):
         return {key: stored_form(part) for key, part in stored.items()}
     return stored if isinstance(stored, str) else Vector(stored_form(stored[0]), stored[1])
 
 
 class PartEncoder:
-    """An Encoder. Equal rows give equal bytes, however they were divided into chunks, so that two
-    attempts of a task write the same part."""
+    """The Encoder of one part. Equal rows give equal bytes, however they were divided into chunks,
+    so that two attempts of a task write the same part."""
 
     def __init__(self, scoring: Scoring, labels: Sequence[str]) -> None:
-        self._scoring, self._form = scoring, stored_form(scoring.types.outputs)
+        self._scoring = scoring
         self._keys = {key.casefold() for key in scoring.piece.partition}
         self._kept = [field for field in schema_of(scoring.types.kept) if field.name.casefold() not in self._keys]
-        taken = self._keys | {field.name.casefold() for field in self._kept}
-        ids = [] if self._kept else [(_unique("file", taken), pa.string()), (_unique("row", taken), pa.int64())]
-        last = [(_unique("model_version", taken), pa.int64()), (_unique("error", taken), pa.string())]
-        names = [_unique(name, taken) for name in outputs.names(self._form, labels)]
-        self._schema = pa.schema([*self._kept, *ids, *zip(names, outputs.types(self._form), strict=True), *last])
-        self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(self._schema))))
-        self._tables: list[Any] = []
+        self._builder = TableBuilder(
+            kept=self._kept,
+            ids=[pa.field("file", pa.string()), pa.field("row", pa.int64())],
+            form=stored_form(scoring.types.outputs),
+            labels=labels,
+            is_settled=True,
+            trailing=[pa.field("model_version", pa.int64())],
+            reserved=list(self._keys),
+        )
+        schema = self._builder.schema
+        self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(schema))))
+        self._tables: list[pa.Table] = []
         self._sink = io.BytesIO()
         self._writer: Any = None
         self.unread = 0  # rows that never reached the model
         self.first_error = ""  # of those
         if scoring.spec.format == "parquet":
-            self._writer = writers.parquet_writer(self._sink, self._schema)
+            self._writer = writers.parquet_writer(self._sink, schema)
         elif scoring.spec.format == "csv":
-            self._writer = writers.batch_writer(self._sink, "csv", self._schema, scoring.spec.escape_formulas)
+            self._writer = writers.batch_writer(self._sink, "csv", schema, scoring.spec.escape_formulas)
 
     def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any, versions: Any = None) -> Iterator[bytes]:
-        """`versions`: each row's, in an application. Raises InvalidArgument if a column does not
-        fit its type."""
-        count = len(ids)
-        values, errors = self._outputs(count, found), pa.nulls(count, pa.string())
-        if found.errors:
-            unread = [bad.error for _, bad in sorted(found.errors.items()) if not isinstance(bad, Rejected)]
-            self.unread += len(unread)
-            self.first_error = self.first_error or next(iter(unread), "")
-            values, errors = outputs.with_errors(values, {at: bad.error for at, bad in found.errors.items()}, count)
+        """Add rows, and yield the bytes of each complete row group. An application gives each
+        row's version in `versions`. Raises InvalidArgument if a column does not fit its type."""
+        count, errors = len(ids), {at: bad.error for at, bad in found.errors.items()}
+        unread = [bad.error for _, bad in sorted(found.errors.items()) if not isinstance(bad, Rejected)]
+        self.unread += len(unread)
+        self.first_error = self.first_error or next(iter(unread), "")
+        leading = self._kept_columns(kept) if self._kept else self._ids(ids)
         version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version) if versions is None else versions)
-        columns = [*(self._kept_columns(kept) if self._kept else self._ids(ids)), *values, version, errors]
-        self._tables.append(pa.Table.from_arrays(columns, schema=self._schema))
+        try:
+            self._tables.append(self._builder.build(_stored_values(count, found), errors, leading, [version]))
+        except OutputMisfit as error:
+            advice = "give that output a type with --schema, as in score=float64 or tags=string[]"
+            raise InvalidArgument(f"{error}: {advice}") from None
         while sum(map(len, self._tables)) >= self._group_rows:
             self._write_group()
             yield self._written()
@@ -88,27 +100,20 @@ class PartEncoder:
         yield self._written()
 
     def check_some_fit(self, rows: int) -> None:
-        """After all `rows` of the split. Raises InvalidArgument if its file is of no use."""
+        """Check that some of the split's `rows` have reached the model. Raises InvalidArgument."""
         piece = self._scoring.piece
         if self.unread == rows > 1 and not (piece.span and piece.span.first) and piece.kind not in GROUPED:
             raise InvalidArgument(f"no row fits the model; the first {self.first_error}")
 
-    def _outputs(self, count: int, found: Results) -> list[Any]:
-        form, values = outputs_of(count, found)
-        if why := forms.misfit(self._form, form, "its output"):
-            raise InvalidArgument(f"{why}: give that output a type with --schema, as in score=float64 or tags=string[]")
-        try:
-            return list(outputs.arrays(self._form, values))
-        except (OverflowError, pa.ArrowInvalid) as error:
-            raise InvalidArgument(f"an integer of the outputs does not fit its column: {error}") from None
-
-    def _ids(self, ids: Sequence[RowId]) -> list[Any]:
+    def _ids(self, ids: Sequence[RowId]) -> list[pa.Array]:
+        """The columns `file` and `row`."""
         if not isinstance(ids, range):
             return [arrow_arrays.of_strings(list(map(str, ids))), arrow_arrays.of_numbers(np.zeros(len(ids), np.int64))]
         name = arrow_arrays.of_strings([self._scoring.piece.files[0][0]])[0]
         return [pa.repeat(name, len(ids)), arrow_arrays.of_numbers(np.arange(ids.start, ids.stop))]
 
-    def _kept_columns(self, kept: Any) -> list[Any]:
+    def _kept_columns(self, kept: pa.Table) -> list[pa.ChunkedArray]:
+        """The kept columns, with the dataset's order and types. Raises InvalidArgument."""
         names = [name for name in kept.column_names if name.casefold() not in self._keys]
         fixed = [field.name for field in self._kept]
         if self._scoring.spec.keep and list(map(fold_name, names)) == list(map(fold_name, fixed)):
@@ -119,8 +124,9 @@ class PartEncoder:
             self._kept_column(kept[one.name] if one.name in present else pa.nulls(len(kept)), one) for one in self._kept
         ]
 
-    def _kept_column(self, column: Any, field: Any) -> Any:
-        """JSON's cells of several types are text, and a chunk may have only the numbers of them."""
+    def _kept_column(self, column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
+        """The column with the field's type. JSON's cells of several types are text, and a chunk may
+        have only the numbers of them."""
         is_json_text = self._scoring.piece.kind == "jsonl" and cells.is_text(field.type)
         return as_fixed(
             field.name, column, field.type, may_cast=is_json_text or field.name in self._scoring.spec.schema
@@ -136,23 +142,15 @@ class PartEncoder:
                 self._writer.write(batch)
 
     def _written(self) -> bytes:
-        """The writers count their bytes themselves, and never seek."""
+        """Take the new bytes from the sink. The writers count bytes themselves, and never seek."""
         content = self._sink.getvalue()
         self._sink.seek(0)
         self._sink.truncate()
         return content
 
 
-def _json_lines(batch: Any) -> Iterator[bytes]:
+def _json_lines(batch: pa.RecordBatch) -> Iterator[bytes]:
     columns = [column.cast(pa.string()) if pa.types.is_timestamp(column.type) else column for column in batch.columns]
     batch, step = pa.record_batch(columns, names=batch.schema.names), max(1, LINES_CELLS // len(columns))
     for first in range(0, len(batch), step):
         yield msgspec.json.Encoder(enc_hook=str).encode_lines(batch.slice(first, step).to_pylist())
-
-
-def _unique(name: str, taken: set[str]) -> str:
-    """Spark and DuckDB ignore the case of names."""
-    while name.casefold() in taken:
-        name = outputs.PREFIX + name
-    taken.add(name.casefold())
-    return name

@@ -153,7 +153,13 @@ async def test_names_and_values_stay_what_they_are(db):
     assert tables == [("My Scores",), ('a."b',), ("x'); DROP TABLE t; --",)]
     assert db.rows('SELECT * FROM "My Scores"') == [(odd, odd, "a\ufffdb", "", 1, 2, 3, 4, 5, None)]
     names = list(db.types('"My Scores"'))
-    assert [*names[:5], names[-1]] == ["error", odd, "Label", "label", "xmin_", "prediction_error"]
+    assert [*names[:5], names[-1]] == ["error", odd, "Label", "prediction_label", "xmin_", "prediction_error"]
+
+
+async def test_an_existing_table_keeps_names_that_differ_only_by_case(db):
+    db.run('CREATE TABLE scores ("Label" bigint PRIMARY KEY, label text, error text)')
+    await write(db.url, block({"Label": [1]}, [{"label": "yes"}]))
+    assert db.rows(ALL) == [(1, "yes", None)]
 
 
 async def test_long_vectors_are_arrays_and_nested_values_are_json(db):

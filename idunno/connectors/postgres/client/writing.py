@@ -13,6 +13,7 @@ import hashlib
 import secrets
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -25,6 +26,7 @@ from idunno.connectors.postgres.client.values import Staged, staged, without_nul
 from idunno.connectors.postgres.core.columns import SOURCE_TYPE
 from idunno.connectors.postgres.core.sql import column_name, quoted, quoted_list
 from idunno.formats import cells
+from idunno.formats.table_builder import TableBuilder
 from idunno.formats.writers import in_groups
 from idunno.inputs.common.column_matching import fold_name
 from idunno.models.columns import listed
@@ -68,11 +70,12 @@ def write_table(session: Session, parts: Sequence[str], results: ResultTable, pr
     # Lists of any length may all have the same one in this run.
     arrays = [name for name, kind in table.columns.items() if kind.category in "AU"] if table else []
     results.join_vectors(VECTOR_COLUMNS_MAX, arrays)
-    schema, batches = results.batches(typed=False)
-    columns, rows = _columns(schema, results), f"idunno_{secrets.token_hex(8)}"
+    results.finish()
+    builder = _builder(results, table)
+    columns, rows = _columns(builder.schema, results), f"idunno_{secrets.token_hex(8)}"
     definitions = ", ".join(f"{column.reference} {column.staged.copied_as}" for column in columns)
     session.execute(f"CREATE TEMPORARY TABLE {rows} ({definitions}) ON COMMIT DROP")
-    if replaced := _copy(session, rows, columns, batches, progress):
+    if replaced := _copy(session, rows, columns, results.batches_from(0, builder), progress):
         results.notes.append(f"{replaced:,} strings had the character NUL, which PostgreSQL refuses; it became U+FFFD")
     _upsert(session, table or _create(session, parts, rows, columns, results), rows, columns, results)
     session.commit()
@@ -90,10 +93,18 @@ def _check_rows(results: ResultTable) -> None:
         )
 
 
-def _columns(schema: Any, results: ResultTable) -> list[_Column]:
-    """With the error column, even if no row failed."""
-    if results.error_column not in schema.names:
-        schema = schema.append(pa.field(results.error_column, pa.string()))
+def _builder(results: ResultTable, table: Table | None) -> TableBuilder:
+    """The builder of the rows, with the error column even if no row failed. A table from before
+    release 0.5.0 may have names that differ only by case, and keeps getting those."""
+    builder = replace(results.builder(typed=False), has_error_column=True)
+    for candidate in (builder, replace(builder, ignores_case=False)):
+        if table and all(column_name(name) in table.columns for name in candidate.schema.names):
+            return candidate
+    return builder
+
+
+def _columns(schema: pa.Schema, results: ResultTable) -> list[_Column]:
+    """The columns of the temporary table. Raises TooLarge, InvalidArgument."""
     if len(schema) > COLUMNS_MAX:
         raise TooLarge(
             f"the results have {len(schema):,} columns, but a table holds {COLUMNS_MAX:,}: let the model return a list, "
@@ -117,7 +128,7 @@ def _copy(
     done = replaced = 0
     for group in in_groups(batches):
         table, arrays = pa.Table.from_batches(group), {}
-        for column, chunks in zip(columns, table.columns, strict=False):  # there may be no errors
+        for column, chunks in zip(columns, table.columns, strict=True):
             try:
                 array, count = without_nul(column.staged.convert(chunks.combine_chunks()))
             except pa.ArrowException as error:

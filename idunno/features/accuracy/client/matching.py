@@ -199,7 +199,7 @@ class JobMatches(Matches[tuple[str, ...]]):
         for block in blocks:
             if not (kept := kept_columns(block)):  # its task has failed
                 continue
-            keys = zip(*(tables.texts(kept[name][1].to_pylist()) for name in self._names), strict=True)
+            keys = zip(*(tables.texts(kept[name].to_pylist()) for name in self._names), strict=True)
             lines = (line for some in results.lines(block) for line in some.splitlines())
             for row, (key, line) in enumerate(zip(keys, lines, strict=True), block.first):
                 if key in self._taken:

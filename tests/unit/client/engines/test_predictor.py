@@ -12,7 +12,8 @@ import pyarrow as pa
 import pytest
 
 from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
-from idunno.client.engines import columns, pieces, requests, scoring
+from idunno.client.engines import pieces, requests, scoring
+from idunno.client.engines.predictor import Predictor
 from idunno.client.serving.predictions import Prediction, prediction_of
 from idunno.formats import forms
 from idunno.local.in_process import _as_sent
@@ -52,7 +53,7 @@ def test_declared_columns_are_those_of_a_prediction(declared, output):
     labels = () if declared.top_k else declared.labels
     expected = Prediction("m", 1, [output])._with(labels=labels).to_arrow().drop_columns("query")
     for values in ([output], [], [None]):
-        found = columns.table_of(values, {}, forms.declared(declared), plan(declared), [])
+        found = Predictor(None, plan(declared), None)._table(values, {}, forms.declared(declared), [])
         assert found.schema == expected.schema
         assert found == expected or values != [output]
 
@@ -61,7 +62,7 @@ def test_lists_stay_one_column_whatever_lengths_a_partition_has():
     schema = {"tags": pa.list_(pa.string()), "box": pa.list_(pa.float32(), 2)}
     sample = [{"tags": ["a"], "box": [1, 0.5]}, {"tags": [], "box": [0, 0]}]
     for form in (forms.of_schema(schema), forms.of_sample(sample)):
-        found = columns.table_of([{"tags": ["b", "c"], "box": [1, 2]}, {}], {}, form, plan(), ["tags"])
+        found = Predictor(None, plan(), None)._table([{"tags": ["b", "c"], "box": [1, 2]}, {}], {}, form, ["tags"])
         assert found.to_pydict() == {"prediction_tags": [["b", "c"], None], "box_0": [1.0, None], "box_1": [2.0, None]}
 
 
@@ -77,7 +78,7 @@ def test_lists_stay_one_column_whatever_lengths_a_partition_has():
 )
 def test_an_output_is_never_changed_to_fit(schema, output, text):
     with pytest.raises(ModelFailed, match=text):
-        columns.table_of([output], {}, forms.of_schema(schema), plan(), [])
+        Predictor(None, plan(), None)._table([output], {}, forms.of_schema(schema), [])
 
 
 def test_unknown_types_are_refused():
@@ -182,7 +183,7 @@ def test_tensors_json_and_a_mix_of_both_give_the_same_table(rows):
     new = pieces.values_of(prediction_of(Predicted("m", 1, 2, tensors=tensors), b"".join(parts)))
     old = pieces.values_of(prediction_of(Predicted("m", 1, 2), msgspec.json.Encoder().encode_lines(json_rows(outputs))))
     tables = [
-        columns.table_of(pieces.joined(pair), {}, forms.declared(declared), plan(declared), [])
+        Predictor(None, plan(declared), None)._table(pieces.joined(pair), {}, forms.declared(declared), [])
         for pair in itertools.product((old, new), repeat=2)
     ]
     assert plan(declared).wants_tensors
