@@ -95,13 +95,13 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     first: int  # rows [first, last) of the input
     last: int
     out_path: str  # where the child writes the output's JSON lines
-    rules: str = ""  # as Counted returned them
+    rules: str = ""  # as RowCount returned them
     bad: dict[int, str] = {}  # rows that are not run, each with its error
     inline: int = 0  # an output of at most this many bytes comes in the response, and no file is made
     more: list[tuple[int, int]] = []  # short tasks of the same input, to be run along with this one
     only_timed: bool = False  # the outputs are discarded, so the day's sample must not have these rows
     options: bytes = b""
-    plan: bytes = b""  # as Counted returned it
+    plan: bytes = b""  # as RowCount returned it
     split: Scoring | None = None  # as in Count; the output is a part
     skipped: Skipped | None = None  # set in a stage, whose output is blocks even for a split
     threads: int = 0  # a limit for this task; 0: as in Load
@@ -206,7 +206,7 @@ class Surveyed(msgspec.Struct, frozen=True, tag="surveyed"):
     ranges: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=RANGES_MAX)] | None = None  # None: all
 
 
-class Counted(msgspec.Struct, frozen=True, tag="counted"):
+class RowCount(msgspec.Struct, frozen=True, tag="counted"):
     queries: int
     rules: str = ""  # the complete rules, by which all tasks of the job are read
     note: str = ""  # tells the user how the input was read
@@ -215,7 +215,7 @@ class Counted(msgspec.Struct, frozen=True, tag="counted"):
     signature: Signature | None = None  # set if the job's rows settled whether the model's rows may be batched
 
 
-class Ran(msgspec.Struct, frozen=True, tag="ran"):
+class TaskResult(msgspec.Struct, frozen=True, tag="ran"):
     done: int  # rows with an output
     errors: int  # rows with an error of their own
     size: int  # bytes written
@@ -225,7 +225,7 @@ class Ran(msgspec.Struct, frozen=True, tag="ran"):
     short: list[int] = []  # rows that failed for lack of memory
     content: bytes = b""  # the output, if it is inline
     # The results of the tasks in `more`, up to the first that fails or has too much output.
-    more: list[Ran] = []
+    more: list[TaskResult] = []
 
 
 class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
@@ -279,7 +279,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
 
 
 Response: TypeAlias = (
-    Ready | Loaded | Surveyed | Counted | Ran | Inspected | Sampled | Directed | Answered | Replayed | Refused
+    Ready | Loaded | Surveyed | RowCount | TaskResult | Inspected | Sampled | Directed | Answered | Replayed | Refused
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from idunno.base.errors import InvalidArgument
-from idunno.ipc.control import Count, Counted, Ran, Run
+from idunno.ipc.control import Count, RowCount, Run, TaskResult
 from idunno.jobs.datasets.pieces import Scoring, options_of
 from idunno.models import plans
 from idunno.models.plans import Plan
@@ -30,16 +30,16 @@ class Splits:
         self._tasks = tasks
         self._open: dict[str, SplitReader] = {}
 
-    def count(self, model: BatchedModel, request: Count, scoring: Scoring) -> Counted:
+    def count(self, model: BatchedModel, request: Count, scoring: Scoring) -> RowCount:
         reader = self._reader(model, request.path, scoring)
         plan, rows = self._plan(model, reader, scoring), reader.count()
         if plan.one_call:
             most = verdicts.one_call_rows(rows, row_width(plan, model.signature), os.path.getsize(request.path))
             if rows > most:
                 raise InvalidArgument(f"it has {rows:,} rows, but one call takes at most {most:,}: use smaller files")
-        return Counted(rows, rules_of(model.signature), plan=plans.encode(plan))
+        return RowCount(rows, rules_of(model.signature), plan=plans.encode(plan))
 
-    def run(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> Ran:
+    def run(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> TaskResult:
         reader = self._reader(model, request.path, scoring)
         part = None if request.skipped else PartEncoder(scoring, column_labels(model.signature))
         encoder = part or BlockEncoder(columnar=True)

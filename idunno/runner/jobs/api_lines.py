@@ -23,7 +23,7 @@ from idunno.base.errors import Cancelled, InvalidArgument
 from idunno.base.latency import TimingTotal
 from idunno.features.batches.core.lines import BOM, LINE_BYTES_MAX, NO_JSON, NOT_JSON, Named, Result, is_blank
 from idunno.ipc.calls import Ending
-from idunno.ipc.control import Counted, Ran, Run
+from idunno.ipc.control import RowCount, Run, TaskResult
 from idunno.models import plans
 from idunno.models.openai import ApiError, Handler
 from idunno.runner.interface.calls import Calls, OpenCall, failed
@@ -59,7 +59,7 @@ class _Line:
     due_s: float = 0.0
 
 
-def plan(path: str, rules: str, task_rows: int = 0) -> Counted:
+def plan(path: str, rules: str, task_rows: int = 0) -> RowCount:
     """Raises InvalidArgument."""
     rows, offsets, count, size = [0], [0], 0, os.path.getsize(path)
     with open(path, "rb") as file:
@@ -68,7 +68,7 @@ def plan(path: str, rules: str, task_rows: int = 0) -> Counted:
                 rows.append(count)
                 offsets.append(offset)
     index = plans.Index(rows, offsets, []) if rows[-1] == count else plans.Index([*rows, count], [*offsets, size], [])
-    return Counted(count, rules, plan=plans.encode(plans.Plan(index=index, task_rows=task_rows)))
+    return RowCount(count, rules, plan=plans.encode(plans.Plan(index=index, task_rows=task_rows)))
 
 
 def _lines(file: IO[bytes]) -> Iterator[bytes]:
@@ -104,7 +104,7 @@ class LineRunner:
         self._calls, self._open, self._results = Calls(), dict[int, _Line](), dict[int, bytes]()
         self._held_bytes = self._errors = 0
 
-    def run(self, task: Run) -> Ran:
+    def run(self, task: Run) -> TaskResult:
         """Call it once. Raises Cancelled, InvalidArgument."""
         row, took_s, rows = task.first, 0.0, _rows(task)
         try:
@@ -129,7 +129,7 @@ class LineRunner:
                 self._calls.close(number)
         count, timing = task.last - task.first, TimingTotal()
         timing.measure(int(took_s * 1e6) // count, count)
-        return Ran(count - self._errors, self._errors, out.size, timing.record(), content=out.content)
+        return TaskResult(count - self._errors, self._errors, out.size, timing.record(), content=out.content)
 
     def _read(self, rows: Iterator[tuple[int, bytes]], bad: Mapping[int, str]) -> None:
         while len(self._open) < OPEN_MAX and self._held_bytes < HELD_BYTES_MAX and (found := next(rows, None)):

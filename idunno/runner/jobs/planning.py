@@ -14,7 +14,7 @@ from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, Budget, Chunk, Planned, Reader
 from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
-from idunno.ipc.control import EDGE_BYTES, Count, Counted, Survey, Surveyed
+from idunno.ipc.control import EDGE_BYTES, Count, RowCount, Survey, Surveyed
 from idunno.models import options, parameters, plans
 from idunno.models.batching import Mode, Reason
 from idunno.models.hosted.web import NO_ROUTE, WEB
@@ -59,19 +59,19 @@ def _head(model: BatchedModel, count: int) -> range:
     return range(min(count, HEAD_ROWS, fitting, model.chunk_rows(model.policy)))
 
 
-def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: InThread) -> Counted:
+def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: InThread) -> RowCount:
     """The result has a signature if the job's rows have decided how the version is batched."""
     signature, chosen = model.signature, options.decode(request.options)
     if chosen.api:
         handler_of(model, chosen.api, model.context())
         size = stepwise.task_rows(signature) if chosen.api in GENERATING else 0
-        counted: Counted = in_thread(lambda: api_lines.plan(request.path, request.rules, size))
+        counted: RowCount = in_thread(lambda: api_lines.plan(request.path, request.rules, size))
         return counted
     rules = rules_of(signature) if request.rules else ""
     return plan_source(model, replace(request, rules=rules), sources.open(request, signature, rules, Plan()), in_thread)
 
 
-def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: InThread) -> Counted:
+def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: InThread) -> RowCount:
     """`request` has the complete rules."""
     signature, stored = model.signature, model.policy
     if signature.kind == WEB and not signature.route:
@@ -80,7 +80,7 @@ def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: 
     context = model.context(params=parameters.for_model(signature, chosen.params)[0])
     count: int = in_thread(source.count)
     if not rules or not count:  # the first release's readers give other rows
-        return Counted(count, rules)
+        return RowCount(count, rules)
     plan: Plan = in_thread(source.plan) if isinstance(source, Planned) else Plan()
 
     def read(spans: Sequence[range]) -> list[Chunk]:
@@ -110,7 +110,7 @@ def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: 
     note = one_line("; ".join(filter(None, (source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX)
     width = row_width(plan, signature)
     whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
-    return Counted(
+    return RowCount(
         count, rules, note, plans.encode(plan), whole_rows, signature.with_batching(found) if is_shared else None
     )
 

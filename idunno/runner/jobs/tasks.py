@@ -12,7 +12,7 @@ from idunno.base.latency import TimingTotal
 from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import TaskChunkSize
-from idunno.ipc.control import Ran, Run
+from idunno.ipc.control import Run, TaskResult
 from idunno.models import options, parameters, plans, results
 from idunno.models.batching import BatchPolicy
 from idunno.models.plans import Plan
@@ -51,13 +51,13 @@ class Tasks:
         self.sources, self.chunk_size = Sources(in_thread), TaskChunkSize()
         self.verdict: tuple[str, BatchPolicy] | None = None  # an input, and what its tasks have found
 
-    def run(self, model: BatchedModel, task: Run, observer: Observer | None = None) -> Ran:
+    def run(self, model: BatchedModel, task: Run, observer: Observer | None = None) -> TaskResult:
         """The result has a signature if the task's rows have decided how the version is batched."""
         try:
             ran = self._run(model, task, observer)
         except BatchRejected as error:
             raise with_advice(error, model.signature) from error.__cause__
-        more: list[Ran] = []
+        more: list[TaskResult] = []
         for first, last in task.more if ran.content else ():
             if (ran, *more)[-1].signature is not None:  # the others must run by that verdict
                 break
@@ -67,7 +67,7 @@ class Tasks:
                 break
         return replace(ran, more=more)
 
-    def _run(self, model: BatchedModel, task: Run, observer: Observer | None) -> Ran:
+    def _run(self, model: BatchedModel, task: Run, observer: Observer | None) -> TaskResult:
         if api := options.decode(task.options).api:
             handler, step_s = handler_of(model, api, model.context()), call_timeout_s(model.signature)
             return api_lines.LineRunner(handler, step_s, self.pause, self.slicer, self.in_thread).run(task)
@@ -95,7 +95,7 @@ class Task:
             model.signature, self._first_policy(), params, unit, observer=observer, contributions=contributions
         )
 
-    def run(self, encoder: Encoder) -> Ran:
+    def run(self, encoder: Encoder) -> TaskResult:
         task, signature, first = self._task, self._model.signature, self._task.first
         tally, timing = Tally(), TimingTotal()
         may_succeed = False
@@ -125,7 +125,7 @@ class Task:
         is_split = task.split is not None and task.last - task.first == self._source.count()
         if tally.is_hopeless or tally.out_of_memory or not (is_split or task.skipped):
             tally.check(() if signature.inputs[0].columns else self._chosen.keep)
-        return Ran(
+        return TaskResult(
             tally.done, tally.errors, out.size, timing.record(), self._for_version, tally.out_of_memory, out.content
         )
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, RowsInteract
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import Receipt
-from idunno.ipc.control import Counted, Ran, Sample, Sampled
+from idunno.ipc.control import RowCount, Sample, Sampled, TaskResult
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring
 from idunno.models import plans
 from idunno.models.signature import Signature
@@ -110,11 +110,11 @@ class DatasetTask(LeasedTask):
         receipt = Receipt(version, ran.done + ran.errors, ran.errors)
         return CompleteSplit(lease.job, run.node, lease.task, receipt, split.files, split.rows, ran.timing)
 
-    async def _score(self, run: Run, path: str, scoring: Scoring, row_s: float) -> Ran:
+    async def _score(self, run: Run, path: str, scoring: Scoring, row_s: float) -> TaskResult:
         host = self._held_host()
-        out, kind, counted = self._context.disk.local_path(self._out_path), scoring.piece.kind, Counted(0)
+        out, kind, counted = self._context.disk.local_path(self._out_path), scoring.piece.kind, RowCount(0)
 
-        async def run_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+        async def run_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> TaskResult:
             return await runner.run(
                 path,
                 kind,

@@ -33,7 +33,6 @@ from idunno.ipc.control import (
     Answered,
     Continue,
     Count,
-    Counted,
     Direct,
     Directed,
     FixOutputs,
@@ -42,13 +41,13 @@ from idunno.ipc.control import (
     Load,
     Loaded,
     Prepare,
-    Ran,
     Ready,
     Refused,
     Replay,
     Replayed,
     Request,
     Response,
+    RowCount,
     Run,
     Sample,
     Sampled,
@@ -57,6 +56,7 @@ from idunno.ipc.control import (
     Stop,
     Survey,
     Surveyed,
+    TaskResult,
 )
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
@@ -109,7 +109,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Inspected, Sampled, Directed, Answered, Replayed)
+A = TypeVar("A", Ready, Loaded, Surveyed, RowCount, TaskResult, Inspected, Sampled, Directed, Answered, Replayed)
 
 
 class ChildFactory:
@@ -284,10 +284,10 @@ class ChildRunner:
         may_plan: bool = False,
         is_part: bool = False,
         split: Scoring | None = None,
-    ) -> Counted:
+    ) -> RowCount:
         path = await self._files.share_input(path) if self.alive else path
         counted = await self._call(
-            Count(path, kind, rules, options, may_plan, split, is_part), Counted, "count the rows", timeout_s
+            Count(path, kind, rules, options, may_plan, split, is_part), RowCount, "count the rows", timeout_s
         )
         if counted.signature is not None:
             self._publish(counted.signature)
@@ -311,7 +311,7 @@ class ChildRunner:
         options: bytes = b"",
         plan: bytes = b"",
         split: Scoring | None = None,
-    ) -> Ran:
+    ) -> TaskResult:
         path = await self._files.share_input(path) if self.alive else path
         request = Run(
             path,
@@ -330,7 +330,7 @@ class ChildRunner:
             skipped,
             self.task_threads,
         )
-        ran = await self._call(request, Ran, "finish a task", timeout_s)
+        ran = await self._call(request, TaskResult, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
             await self._fail_protocol(f"it reported an output of {ran.size} bytes, but did not write it")
         if ran.signature is not None:

@@ -10,19 +10,19 @@ from idunno.base.errors import ModelFailed
 from idunno.ipc.control import (
     Answered,
     Continue,
-    Counted,
     Direct,
     Directed,
     FixOutputs,
     Inspect,
     Inspected,
     Loaded,
-    Ran,
     Replayed,
+    RowCount,
     Sample,
     Sampled,
     Skipped,
     Surveyed,
+    TaskResult,
 )
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models.hosted.devices import Gpu
@@ -117,7 +117,7 @@ class Runner(Protocol):
         may_plan: bool = False,
         is_part: bool = False,
         split: Scoring | None = None,
-    ) -> Counted:
+    ) -> RowCount:
         """Count the rows of the input."""
         ...
 
@@ -139,7 +139,7 @@ class Runner(Protocol):
         options: bytes = b"",
         plan: bytes = b"",
         split: Scoring | None = None,
-    ) -> Ran:
+    ) -> TaskResult:
         """Run the model on rows [first, last) and write JSON lines to `out_path`; rows in `bad` get
         the errors given there. An output of at most `inline` bytes is returned instead. For `more`
         and `only_timed`, see control.Run."""

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed, RowsInteract
-from idunno.ipc.control import FixOutputs, Ran, Sample, Sampled
+from idunno.ipc.control import FixOutputs, Sample, Sampled, TaskResult
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.jobs.pipeline import params_by_step
 from idunno.models import options
@@ -34,7 +34,7 @@ class PipelineDatasetTask(StagedTask, DatasetTask):
     def _readers(self) -> tuple[Signature | None, Sequence[Signature]]:
         return self._signatures[0], self._signatures[1 : len(self._pipeline.readers)]
 
-    async def _score(self, run: Run, path: str, scoring: Scoring, row_s: float) -> Ran:
+    async def _score(self, run: Run, path: str, scoring: Scoring, row_s: float) -> TaskResult:
         self._is_whole = run.spec.per_file
         inputs = await self._inputs(path, scoring)
         self.times.queries = count = inputs[0].rows

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.base.latency import Timing
-from idunno.ipc.control import Counted
+from idunno.ipc.control import RowCount
 from idunno.jobs.pipeline import params_by_step
 from idunno.models import options, plans
 from idunno.models.signature import RULES
@@ -33,14 +33,14 @@ STEPWISE_ROWS: Final = 8
 class StagesPlan(msgspec.Struct, frozen=True):
     """The job's plan."""
 
-    readers: bytes  # a Counted for each, compressed, since their indexes of the input are alike
+    readers: bytes  # a RowCount for each, compressed, since their indexes of the input are alike
     is_whole: bool
     task_rows: int  # as in Plan, for the scheduler
 
 
-def encode_plan(readers: Sequence[Counted], is_whole: bool, task_rows: int) -> bytes:
+def encode_plan(readers: Sequence[RowCount], is_whole: bool, task_rows: int) -> bytes:
     """If it is too large, the last readers do without their index and schema."""
-    kept = [Counted(counted.queries, counted.rules, plan=counted.plan) for counted in readers]
+    kept = [RowCount(counted.queries, counted.rules, plan=counted.plan) for counted in readers]
     for at in reversed(range(-1, len(kept))):
         content = msgspec.msgpack.encode(StagesPlan(zlib.compress(msgspec.msgpack.encode(kept)), is_whole, task_rows))
         if len(content) <= plans.BYTES_MAX:
@@ -61,7 +61,7 @@ class PipelineTask(StagedTask, RunningTask):
                 report: Report = PLAN_DONE, await self._plan_job(path), b""
         else:
             plan = msgspec.msgpack.decode(lease.plan, type=StagesPlan)
-            readers = msgspec.msgpack.decode(zlib.decompress(plan.readers), type=list[Counted])
+            readers = msgspec.msgpack.decode(zlib.decompress(plan.readers), type=list[RowCount])
             rows = range(lease.first, lease.last)
             self._is_whole = plan.is_whole or len(rows) == readers[0].queries
             async with self._computing(_ranges(readers, rows)) as path:
@@ -82,7 +82,7 @@ class PipelineTask(StagedTask, RunningTask):
         self._step("computed")
         self._context.on_computed()
 
-    async def _pass_rows(self, path: str, readers: Sequence[Counted], rows: range) -> Passed:
+    async def _pass_rows(self, path: str, readers: Sequence[RowCount], rows: range) -> Passed:
         inputs = [Input(path, self.lease.input_kind, counted.queries, counted) for counted in readers]
         return await self._pass(inputs, rows, self.lease.options)
 
@@ -116,7 +116,7 @@ class PipelineTask(StagedTask, RunningTask):
             self._whole_rows,
         )
 
-    async def _count_readers(self, path: str) -> list[Counted]:
+    async def _count_readers(self, path: str) -> list[RowCount]:
         """Raises InvalidArgument unless they agree on the rows."""
         chosen, steps = options.decode(self.lease.options), self._pipeline.readers
         if chosen.api:
@@ -135,7 +135,7 @@ class PipelineTask(StagedTask, RunningTask):
         return readers
 
 
-def _ranges(readers: Sequence[Counted], rows: range) -> list[tuple[int, int]] | None:
+def _ranges(readers: Sequence[RowCount], rows: range) -> list[tuple[int, int]] | None:
     """The bytes of the input that any of them needs. None: all."""
     ranges: list[tuple[int, int]] = []
     for counted in readers:

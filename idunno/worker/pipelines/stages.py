@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed, NotReady, RowsInteract
 from idunno.base.latency import timing_of
-from idunno.ipc.control import Continue, Counted, Direct, Directed, Ran, StepCall
+from idunno.ipc.control import Continue, Direct, Directed, RowCount, StepCall, TaskResult
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.jobs.pipeline import Pipeline
 from idunno.models import plans
@@ -64,14 +64,14 @@ class Input(NamedTuple):
     path: str
     kind: str
     rows: int  # that it must have
-    counted: Counted | None = None  # None: it is counted before it is run
+    counted: RowCount | None = None  # None: it is counted before it is run
     split: Scoring | None = None
 
 
 class Passed(NamedTuple):
     """The outcome of taking rows through all stages."""
 
-    ran: Ran
+    ran: TaskResult
     directed: Directed
     largest_bytes: int  # of a model's output
 
@@ -149,13 +149,15 @@ class StagedTask(LeasedTask):
                 largest = max(largest, size)
                 request = Continue(out)
         timing = timing_of([(round(took_s * 1e6 / len(rows)), len(rows))] if rows else [])
-        return Passed(Ran(len(rows) - directed.errors, directed.errors, directed.size, timing), directed, largest)
+        return Passed(
+            TaskResult(len(rows) - directed.errors, directed.errors, directed.size, timing), directed, largest
+        )
 
     async def _call(self, call: StepCall, source: Input, rows: range, out: str, offset: int = 0) -> tuple[int, float]:
         """Returns the bytes of the model's output, and the seconds that it took."""
         host, clock = self._host_of(call.step), asyncio.get_running_loop().time
 
-        async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+        async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> TaskResult:
             return await runner.run(
                 source.path,
                 source.kind,
@@ -183,7 +185,7 @@ class StagedTask(LeasedTask):
                 ran = await self._run_rows(host, processes, rows, plans.decode(counted.plan), offset)
                 return ran.size, clock() - began_s
 
-    async def _count_for(self, runner: Runner, call: StepCall, source: Input) -> Counted:
+    async def _count_for(self, runner: Runner, call: StepCall, source: Input) -> RowCount:
         """Counting also checks the model on some rows. If one of them kills the process, the run
         finds it."""
         try:
@@ -193,16 +195,16 @@ class StagedTask(LeasedTask):
                 raise
         signature = self._signatures[call.step]
         plan = plans.Plan(plans.Verdict.of(signature.batching))
-        return Counted(source.rows, rules_of(signature), plan=plans.encode(plan))
+        return RowCount(source.rows, rules_of(signature), plan=plans.encode(plan))
 
-    async def _count(self, step: int, source: Input, chosen: bytes = b"") -> Counted:
+    async def _count(self, step: int, source: Input, chosen: bytes = b"") -> RowCount:
         host = self._host_of(step)
         with self._naming(step):
             async with self._slot(host), self._process(host, no_rows, self._call_s(host)) as (runner, _):
                 self._begin_computing()
                 return await self._count_in(runner, step, source, chosen)
 
-    async def _count_in(self, runner: Runner, step: int, source: Input, chosen: bytes) -> Counted:
+    async def _count_in(self, runner: Runner, step: int, source: Input, chosen: bytes) -> RowCount:
         host = self._host_of(step)
         counted = await runner.count(
             source.path,

@@ -29,7 +29,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
-from idunno.ipc.control import Ran
+from idunno.ipc.control import TaskResult
 from idunno.models import plans
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
@@ -229,7 +229,7 @@ class LeasedTask:
 
     async def _run_rows(
         self, host: ModelHost, processes: Processes, rows: range, plan: plans.Plan, offset: int = 0
-    ) -> Ran:
+    ) -> TaskResult:
         """`offset`: what the lease's numbers of poison rows exceed these by."""
         suspects = [row - offset for row in self.lease.poison if row - offset in rows]
         if plan.one_call:  # no row can be blamed, and its time predicts no other task's

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection
 from typing import Final, Protocol
 
 from idunno.base.errors import ModelFailed
-from idunno.ipc.control import Ran
+from idunno.ipc.control import TaskResult
 from idunno.worker.hosting.runner import ModelDied, Runner
 
 PARTS: Final = 16
@@ -42,10 +42,12 @@ class Host(Protocol):
 
 
 class Run(Protocol):
-    async def __call__(self, runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran: ...
+    async def __call__(
+        self, runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float
+    ) -> TaskResult: ...
 
 
-async def no_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+async def no_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> TaskResult:
     """The Run of a process that only counts or samples."""
     raise AssertionError("that is not searched for poison rows")
 
@@ -80,7 +82,7 @@ class Processes:
             self.runner = await self._host.renew(dead)
         return self.runner
 
-    async def run(self, first: int, last: int, bad: dict[int, str]) -> Ran:
+    async def run(self, first: int, last: int, bad: dict[int, str]) -> TaskResult:
         """Run rows [first, last); those in `bad` get the errors given there. Raises ModelDied and
         other ModelFailed, NotReady."""
         runner = await self.living()
@@ -92,7 +94,7 @@ class Processes:
         return await self._run(runner, first, last, bad, left_s)
 
 
-async def run_task(processes: Processes, first: int, last: int, suspects: Collection[int]) -> Ran:
+async def run_task(processes: Processes, first: int, last: int, suspects: Collection[int]) -> TaskResult:
     """Run the task [first, last). `suspects`: its rows that failed alone on another worker.
 
     Raises PoisonRows if there are others of that kind, and ModelFailed.

@@ -15,7 +15,7 @@ from idunno.base.errors import NotReady
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
-from idunno.ipc.control import EDGE_BYTES, Counted, Ran
+from idunno.ipc.control import EDGE_BYTES, RowCount, TaskResult
 from idunno.models import options, plans
 from idunno.models.openai import GENERATING
 from idunno.scheduler.core.common.messages import (
@@ -50,7 +50,7 @@ class RunningTask(LeasedTask):
     def __init__(self, lease: Lease, context: TaskContext, cost_us: int) -> None:
         super().__init__(lease, context, cost_us)
         self._input_path = ""
-        self._group_result: Ran | None = None  # its result, if it ran in another task's group
+        self._group_result: TaskResult | None = None  # its result, if it ran in another task's group
 
     async def _attempt(self) -> Report:
         lease, context = self.lease, self._context
@@ -68,7 +68,7 @@ class RunningTask(LeasedTask):
             pin.release()
         self._step("computed")
         context.on_computed()
-        if isinstance(outcome, Counted):
+        if isinstance(outcome, RowCount):
             self._step("stored")
             host = self._host()
             cost = host.cost.estimate if host is not None else Cost()
@@ -132,7 +132,7 @@ class RunningTask(LeasedTask):
         part = Part(f"input.{lease.input_kind}", name, lease.input_size, tuple(lease.input_blocks))
         return await self._context.cache.pin_input(part, ranges, is_plan=lease.task == PLAN)
 
-    async def _compute(self, path: str) -> Ran | Counted:
+    async def _compute(self, path: str) -> TaskResult | RowCount:
         """Return the child's row count for PLAN, otherwise its result for the task."""
         lease, host = self.lease, self._held_host()
         if self._group_result is not None:
@@ -172,12 +172,12 @@ class RunningTask(LeasedTask):
             and other._group_result is None
         ]
 
-    def take_result(self, ran: Ran) -> None:
+    def take_result(self, ran: TaskResult) -> None:
         """Accept the result that another task's group computed."""
         if ran.signature is None and not ran.short and ran.done + ran.errors == self.lease.last - self.lease.first:
             self._group_result = ran
 
-    async def _time_rows(self, host: ModelHost, runner: Runner, path: str, counted: Counted) -> None:
+    async def _time_rows(self, host: ModelHost, runner: Runner, path: str, counted: RowCount) -> None:
         lease, out, limit_s = self.lease, self._context.disk.local_path(self._out_path), self._limit_s(host)
 
         async def run(queries: int, *, is_repeat: bool = False) -> Timing:
@@ -206,7 +206,7 @@ class RunningTask(LeasedTask):
         """A function that runs rows of the input at `path` in a process."""
         lease, out = self.lease, self._context.disk.local_path(self._out_path)
 
-        async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+        async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> TaskResult:
             is_full_task = not bad and (first, last) == (lease.first, lease.last)
             others = grouped_with(self, self._groupable(), self._context.slot_count) if is_full_task else []
             ran = await runner.run(
@@ -229,7 +229,7 @@ class RunningTask(LeasedTask):
 
         return run
 
-    async def _store(self, ran: Ran) -> tuple[TaskDone, bytes]:
+    async def _store(self, ran: TaskResult) -> tuple[TaskDone, bytes]:
         lease, context = self.lease, self._context
         put, blocks, body = "", [], ran.content
         self._has_file = len(body) < ran.size

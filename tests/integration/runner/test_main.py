@@ -21,7 +21,7 @@ from idunno.base.errors import DecodeError, InvalidArgument, ModelFailed
 from idunno.inputs.tables import delimited
 from idunno.ipc import control
 from idunno.ipc.chunk_size import ChunkSize
-from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Refused, Run, Stop
+from idunno.ipc.control import Count, Load, Loaded, Refused, RowCount, Run, Stop, TaskResult
 from idunno.ipc.spawn import child_environment, ending
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.main import ModelRunner, ServeLoop
@@ -136,9 +136,9 @@ def test_a_wide_table_is_read_in_parts(tmp_path: Path, monkeypatch: pytest.Monke
     held = ModelRunner()
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     counted = held.handle(Count(str(path), "csv", "2"))
-    assert isinstance(counted, Counted)
+    assert isinstance(counted, RowCount)
     ran = held.handle(Run(str(path), "csv", 1, 9, str(out), counted.rules))
-    assert isinstance(ran, Ran)
+    assert isinstance(ran, TaskResult)
     assert (ran.done, ran.errors) == (8, 0)
     assert lines(out) == [{"query": at, "output": [at + 1.5, at + 1.0]} for at in range(1, 9)]
 
@@ -149,11 +149,11 @@ def test_a_small_output_comes_in_the_answer_and_a_larger_one_in_the_file(tmp_pat
     held = ModelRunner()
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     small = held.handle(Run(str(path), "npy", 0, 2, str(out), inline=100))
-    assert isinstance(small, Ran)
+    assert isinstance(small, TaskResult)
     assert small.content == b'{"query":0,"output":[2.0,2.0]}\n{"query":1,"output":[2.0,2.0]}\n'
     assert (small.size, out.exists()) == (len(small.content), False)
     large = held.handle(Run(str(path), "npy", 0, 100, str(out), inline=100))
-    assert isinstance(large, Ran)
+    assert isinstance(large, TaskResult)
     assert (large.content, large.size, len(lines(out))) == (b"", out.stat().st_size, 100)
 
 
@@ -164,7 +164,7 @@ def test_short_tasks_are_answered_along_with_another_until_one_cannot_be(tmp_pat
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     more = [(2, 4), (9, 10), (20, 90), (11, 12)]
     ran = held.handle(Run(str(path), "npy", 0, 2, str(out), inline=100, more=more))
-    assert isinstance(ran, Ran)
+    assert isinstance(ran, TaskResult)
     assert [[json.loads(line)["query"] for line in one.content.splitlines()] for one in (ran, *ran.more)] == [
         [0, 1],
         [2, 3],
@@ -178,7 +178,7 @@ def test_rows_that_are_known_to_be_bad_are_not_run(tmp_path: Path) -> None:
     held = ModelRunner()
     assert isinstance(held.handle(Load(str(add_one(tmp_path / "m")), "onnx", 1)), Loaded)
     ran = held.handle(Run(str(path), "npy", 0, 6, str(out), bad={0: "kills", 3: "kills, too", 9: "not here"}))
-    assert isinstance(ran, Ran)
+    assert isinstance(ran, TaskResult)
     assert (ran.done, ran.errors) == (4, 2)
     good = {"output": [2.0, 2.0]}
     assert lines(out) == [
@@ -222,7 +222,7 @@ def test_a_child_killed_in_the_middle_of_a_task_says_how_it_died(tmp_path: Path)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
 
     async def work(runner: ChildRunner) -> None:
-        task: asyncio.Task[Ran] = asyncio.create_task(
+        task: asyncio.Task[TaskResult] = asyncio.create_task(
             runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=LIMIT_S)
         )
         await until(lambda: output_under_way(tmp_path))
@@ -254,7 +254,7 @@ def test_a_task_that_is_not_wanted_any_more_ends_and_the_child_lives_on(tmp_path
     wide.write_bytes(npy(np.ones((rows, 2), np.float32)))
 
     async def work(runner: ChildRunner) -> None:
-        async def run(last: int, timeout_s: float = LIMIT_S) -> Ran:
+        async def run(last: int, timeout_s: float = LIMIT_S) -> TaskResult:
             return await runner.run(str(wide), "npy", 0, last, str(out), timeout_s=timeout_s)
 
         with pytest.raises(ModelFailed, match=r"did not finish a task within 0\.1 s and was stopped"):

@@ -21,16 +21,16 @@ from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
 from idunno.ipc.control import (
     Continue,
-    Counted,
     Direct,
     Directed,
     FixOutputs,
     Inspect,
     Inspected,
     Loaded,
-    Ran,
+    RowCount,
     Sample,
     Sampled,
+    TaskResult,
 )
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Scoring, TextRange, Types
 from idunno.models.signature import Signature
@@ -115,9 +115,9 @@ class SimRunner:
 
     async def count(
         self, path: str, kind: str, *, timeout_s: float, rules: str = "", split: Scoring | None = None, **job: object
-    ) -> Counted:
+    ) -> RowCount:
         await self._take(0.01, timeout_s)
-        return Counted(len(await self._lines(path, split)), rules)
+        return RowCount(len(await self._lines(path, split)), rules)
 
     async def run(
         self,
@@ -135,7 +135,7 @@ class SimRunner:
         more: Sequence[tuple[int, int]] = (),
         split: Scoring | None = None,
         **job: object,
-    ) -> Ran:
+    ) -> TaskResult:
         lines = (await self._lines(path, split))[first:last]
         if self._cost.refuses:
             self._counts["task refused"] += 1
@@ -159,7 +159,7 @@ class SimRunner:
         await file.close()
         timing = TimingTotal()
         timing.measure(int(took_s / max(1, len(lines)) * 1e6), len(lines))
-        return Ran(len(lines), 0, len(out), timing.record())
+        return TaskResult(len(lines), 0, len(out), timing.record())
 
     async def close(self) -> None:
         self.die()

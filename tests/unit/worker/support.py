@@ -13,7 +13,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
-from idunno.ipc.control import Counted, Loaded, Ran, Surveyed
+from idunno.ipc.control import Loaded, RowCount, Surveyed, TaskResult
 from idunno.models.signature import Signature
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.scheduler.core.common.messages import (
@@ -123,7 +123,7 @@ class FakeRunner:
     def __init__(self, world: Processes) -> None:
         self.world, self.alive = world, True
         self.last_request_s, self.cores_used, self.task_threads = 0.0, world.cores_used, 0
-        self.ending: asyncio.Future[Ran] | None = None
+        self.ending: asyncio.Future[TaskResult] | None = None
 
     @property
     def memory_bytes(self) -> int:
@@ -152,10 +152,10 @@ class FakeRunner:
     async def survey(self, path: str, kind: str, **job: object) -> Surveyed:
         return self.world.surveyed
 
-    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "", **job: object) -> Counted:
+    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "", **job: object) -> RowCount:
         if self.world.count_error is not None:
             raise self.world.count_error
-        return Counted(len(await asyncio.to_thread(Path(path).read_bytes)), rules and "2:digest", plan=self.world.plan)
+        return RowCount(len(await asyncio.to_thread(Path(path).read_bytes)), rules and "2:digest", plan=self.world.plan)
 
     async def run(
         self,
@@ -172,7 +172,7 @@ class FakeRunner:
         only_timed: bool = False,
         more: Sequence[tuple[int, int]] = (),
         **job: object,
-    ) -> Ran:
+    ) -> TaskResult:
         self.world.running.append((first, last))
         self.timeout_s = timeout_s
         self.world.runners.append(self)
@@ -233,7 +233,9 @@ class Processes:
     def finish(self, runner: FakeRunner, queries: int) -> None:
         assert runner.ending is not None
         runner.ending.set_result(
-            Ran(queries, 0, self.size, Timing(queries, self.query_us * queries, 0, ((5, queries),)), self.decided)
+            TaskResult(
+                queries, 0, self.size, Timing(queries, self.query_us * queries, 0, ((5, queries),)), self.decided
+            )
         )
 
     def die_idle(self) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from onnx import TensorProto, helper
 
-from idunno.ipc.control import Count, Counted, Load
+from idunno.ipc.control import Count, Load, RowCount
 from idunno.runner.main import ModelRunner
 from tests.support.samples.onnx_graphs import encoder
 
@@ -19,7 +19,7 @@ def note(folder: Path, table: str) -> str:
     child.handle(Load(str(folder), "onnx", 1))
     path.write_text(table)
     found = child.handle(Count(str(path), "csv", True))
-    assert isinstance(found, Counted), found
+    assert isinstance(found, RowCount), found
     return found.note
 
 

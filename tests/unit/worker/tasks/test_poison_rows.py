@@ -8,7 +8,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.base.latency import Timing
-from idunno.ipc.control import Ran
+from idunno.ipc.control import TaskResult
 from idunno.worker.hosting.runner import ModelDied
 from idunno.worker.tasks.poison_rows import PoisonRows, Processes, run_task
 
@@ -35,7 +35,7 @@ class Host:
         self.started += 1
         return Process(self)
 
-    async def run(self, runner: Any, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+    async def run(self, runner: Any, first: int, last: int, bad: dict[int, str], timeout_s: float) -> TaskResult:
         assert runner.alive
         assert timeout_s <= LIMIT_S
         self.now_s += 0.1
@@ -49,7 +49,7 @@ class Host:
         errors = len(bad.keys() & set(range(first, last)))
         if errors == last - first:
             raise ModelFailed("all were rejected")
-        return Ran(last - first - errors, errors, 1, Timing(), None, [at for at in self.short if at not in bad])
+        return TaskResult(last - first - errors, errors, 1, Timing(), None, [at for at in self.short if at not in bad])
 
     def processes(self, worn: int = 0) -> Processes:
         runner: Any = Process(self, worn)
