@@ -44,7 +44,7 @@ from idunno.scheduler.core.common.messages import (
 )
 from idunno.scheduler.core.dispatch.leases import EndAttempt
 from idunno.scheduler.core.dispatch.queues import PLAN
-from idunno.scheduler.core.dispatch.task_size import Cost, least_queries, spread, task_queries
+from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, Cost, least_queries, spread, task_queries
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
@@ -92,10 +92,9 @@ class WorkerCalls:
         cost = Cost(request.query_us or -(-timing.sum_us // max(1, timing.count)), request.call_us)
         model = machine.registry.find(job.model)
         given = job.batch_size or (model.batch_size if model is not None else 0)
-        is_alone = machine.ledger.pending_models() <= {job.model}
-        workers = leading.dispatch.loaded_count(job.model)
-        fixed = given or spread(plans.task_rows(request.plan), request.queries, workers)
-        size = task_queries(fixed, request.queries, cost, workers, is_alone=is_alone)
+        capacity = leading.cuts.capacity(job)
+        fixed = given or spread(plans.task_rows(request.plan), request.queries, capacity.workers)
+        size = min(fixed, QUERIES_MAX) or task_queries(request.queries, cost, capacity, request.row_bytes)
         # A size that was chosen here grows as needed. A given size is kept, or refused with the
         # numbers.
         if not job.batch_size:
@@ -133,7 +132,7 @@ class WorkerCalls:
             timing=request.timing,
         )
         await self._write_result(call, leading, command)
-        leading.cuts.record_timing(request.job, request.task, request.timing)
+        leading.cuts.task_done(request)
         return Empty()
 
     async def dataset_task_done(self, call: Call[DatasetTaskDone]) -> Empty:

@@ -1,66 +1,60 @@
-# Repartitions the rest of a running job when its tasks take far more or
-# less time than they should (docs/internals/decisions/0019-running-jobs-are-repartitioned.md).
-#
-# Rule 1: The median of the last tasks decides, so one slow worker or one odd task changes nothing.
-# Rule 2: Each cut waits for twice as many results as the one before.
-# Rule 3: Tasks that workers have are left as they are. If one is voided all the same, because it
-#         was handed out while the cut was written, only some work is lost.
+"""Repartitions the rest of a running job, as resizing.py decides.
+
+Tasks that workers have are left as they are. If one is voided all the same, because it was handed
+out while the cut was written, only some work is lost.
+"""
+
 from __future__ import annotations
 
-from collections import deque
-from statistics import median_low
-from typing import Final
-
-import msgspec
-
-from idunno.base.latency import Timing
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import CutJob
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.models import plans
+from idunno.scheduler.core.common.messages import TaskDone
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.task_size import Cost, best_queries, is_far_off, least_queries, task_queries
+from idunno.scheduler.core.dispatch.resizing import FinishedTask, Resize, Resizer
+from idunno.scheduler.core.dispatch.task_size import Capacity, least_queries, shortest_task_us
 from idunno.scheduler.leader.proposals import Proposals
-
-RESULTS_MIN: Final = 3
-RESULTS_KEPT: Final = 9
-
-
-class _Results(msgspec.Struct):
-    """The task timings since a job was last repartitioned."""
-
-    cuts: int
-    count: int = 0
-    costs: deque[Cost] = msgspec.field(default_factory=lambda: deque(maxlen=RESULTS_KEPT))
 
 
 class JobCuts:
+    """The task sizes of the running jobs, during one term."""
+
     def __init__(self, cluster: Cluster, dispatch: Dispatch, proposals: Proposals) -> None:
         self._cluster, self._dispatch, self._proposals = cluster, dispatch, proposals
-        self._results: dict[str, _Results] = {}
+        self._resizers: dict[str, Resizer] = {}
 
-    def record_timing(self, job: str, task: int, timing: Timing) -> None:
-        record = self._cluster.machine.ledger.find(job)
-        if record is None or not timing.count or not self._may_be_cut(record):
+    def capacity(self, record: JobRecord) -> Capacity:
+        """What the cluster offers the job now."""
+        ledger, workers = self._cluster.machine.ledger, self._dispatch.workers.values()
+        all_slots = [worker.slots for worker in workers if worker.ready]
+        return Capacity(
+            workers=self._dispatch.loaded_count(record.model),
+            slots=sum(worker.slots for worker in workers if record.model in worker.ready),
+            shortest_us=shortest_task_us(len(all_slots), sum(all_slots)),
+            is_alone=ledger.pending_models() <= {record.model},
+            has_backlog=ledger.unfinished_tasks().ready - ledger.counts(record.job).ready > 2 * sum(all_slots),
+        )
+
+    def task_done(self, done: TaskDone) -> None:
+        """Learn from a finished task, and cut its job if that is due."""
+        ledger = self._cluster.machine.ledger
+        record = ledger.find(done.job)
+        if record is None or not done.timing.count or not self._may_be_cut(record):
             return
-        cut = self._cluster.machine.ledger.last_cut(job)
-        if task < cut.task:
+        cut = ledger.last_cut(done.job)
+        if done.task < cut.task:
             return
-        results = self._results.get(job)
-        if results is None or results.cuts != len(record.cuts):
-            results = self._results[job] = _Results(len(record.cuts))
-        results.count += 1
-        results.costs.append(Cost.of_task(timing.count, timing.sum_us, record.call_us))
-        if results.count >= RESULTS_MIN << results.cuts:
-            cost = median_low(results.costs)
-            if is_far_off(cut.task_queries, best_queries(cost, is_alone=self._is_alone(record))):
-                self._cut(record, cut.task_queries, cost)
+        if done.job not in self._resizers:
+            self._resizers[done.job] = Resizer(ledger.task_queries(done.job), record.call_us)
+        resizer = self._resizers[done.job]
+        resizer.record(FinishedTask(done.timing.sum_us, done.timing.count, done.size), len(record.cuts))
+        queued = self._dispatch.queues.ready_of_job(done.job)
+        if resize := resizer.resize(cut.task_queries, queued, self.capacity(record)):
+            self._cut(record, cut.task_queries, resize, resizer.typical.took_us)
 
     def job_ended(self, job: str) -> None:
-        self._results.pop(job, None)
-
-    def _is_alone(self, record: JobRecord) -> bool:
-        return self._cluster.machine.ledger.pending_models() <= {record.model}
+        self._resizers.pop(job, None)
 
     def _may_be_cut(self, record: JobRecord) -> bool:
         if record.state != "running" or record.batch_size or record.whole or not record.kept_ms:
@@ -70,18 +64,17 @@ class JobCuts:
         model = self._cluster.machine.registry.find(record.model)
         return model is not None and not model.batch_size and not self._dispatch.recovering
 
-    def _cut(self, record: JobRecord, size_now: int, cost: Cost) -> None:
-        dispatch = self._dispatch
-        rest = self._cluster.machine.ledger.rest(record.job, dispatch.queues.last_taken(record.job) + 1)
-        if not rest.queries:
-            return
-        size = task_queries(0, rest.queries, cost, dispatch.loaded_count(record.model), is_alone=self._is_alone(record))
-        size = max(size, least_queries(rest.queries, rest.numbers))
-        if rest.numbers and is_far_off(size_now, size):
-            took_ms = (cost.call_us + size_now * cost.query_us) / 1000
+    def _cut(self, record: JobRecord, size_now: int, resize: Resize, took_us: int) -> None:
+        ledger = self._cluster.machine.ledger
+        first = max(ledger.task_numbers(record.job) - resize.tasks, self._dispatch.queues.last_taken(record.job) + 1)
+        rest = ledger.rest(record.job, first)
+        size = max(resize.queries, least_queries(rest.queries, rest.numbers))
+        # A job that runs out of task numbers may be unable to get smaller tasks.
+        is_changed = resize.queries > size_now or 2 * size <= size_now
+        if rest.queries and rest.numbers and is_changed:
             why = (
                 f"the last {rest.queries} rows of job {record.job} are split into tasks of {size}: "
-                f"those of {size_now} take about {took_ms:.0f} ms"
+                f"those of {size_now} take about {took_us / 1000:.0f} ms"
             )
             command = CutJob(record.job, len(record.cuts), rest.task, size)
             self._proposals.begin(("cut", record.job), self._write(command, record.model, why))

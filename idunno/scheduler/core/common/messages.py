@@ -143,6 +143,7 @@ class PlanDone(msgspec.Struct, frozen=True):
     call_us: int = 0
     plan: bytes = b""
     whole_rows: int = 0  # the job's rows belong together, and one call takes at most so many; 0: they do not
+    row_bytes: int = 0  # the output of one row; 0: not measured
 
 
 class TaskDone(msgspec.Struct, frozen=True):

@@ -1,6 +1,8 @@
-# Chooses the number of rows in a task.
+"""Chooses the number of rows in a task (decisions 19 and 89)."""
+
 from __future__ import annotations
 
+import math
 from typing import Final, NamedTuple
 
 TASK_US: Final = 250_000
@@ -30,8 +32,20 @@ QUERIES_UNMEASURED: Final = 32
 row, and a start for slower ones."""
 QUERIES_MAX: Final = 65_536
 """The most rows in a task, which bounds its output."""
-RESIZE_FACTOR: Final = 3
-"""A task size that is off by a smaller factor is kept: a busy machine alone doubles task times."""
+LEADER_US: Final = 3_000
+"""The leader's CPU time for one task, in a large cluster."""
+TASKS_PER_S: Final = 100
+"""The most tasks that a cluster should finish in a second: a third of the leader's core."""
+US_PER_WORKER: Final = 25_000
+"""The duration of a task for each worker of the cluster. Every node applies every task, in 0.7 ms,
+which is then 3 % of all CPU time."""
+LONG_US_MAX: Final = 20_000_000
+"""The longest that a task is made for a cluster's size. Requests may slow it down tenfold, and it
+must still end within its timeout."""
+LONG_BYTES_MAX: Final = 64 * 1024**2
+"""The largest output for which a task is made longer."""
+TAIL_FACTOR: Final = 3
+"""The last tasks of a job are this much shorter, so that all slots end at about the same time."""
 
 
 class Cost(NamedTuple):
@@ -59,17 +73,44 @@ def best_queries(cost: Cost, *, is_alone: bool = False) -> int:
     return max(1, min(QUERIES_MAX, int(size)))
 
 
-def task_queries(batch_size: int, queries: int, cost: Cost, workers: int, *, is_alone: bool = False) -> int:
-    """The rows in each task of a job of `queries`, at most QUERIES_MAX. `batch_size`: the size that
-    a user has chosen, or 0. `workers`: those that can begin at once."""
-    if batch_size:
-        return min(QUERIES_MAX, batch_size)
+def shortest_task_us(workers: int, slots: int) -> int:
+    """The task duration that keeps the tasks per second of a whole cluster within their bound."""
+    return min(LONG_US_MAX, max(workers * US_PER_WORKER, slots * 1_000_000 // TASKS_PER_S))
+
+
+class Capacity(NamedTuple):
+    """What the cluster offers a job, and asks of its tasks."""
+
+    workers: int  # that have the model loaded, and so can begin at once
+    slots: int = 0  # of all workers that serve the model
+    shortest_us: int = 0  # see `shortest_task_us`
+    is_alone: bool = False  # no other model has rows waiting
+    has_backlog: bool = False  # other jobs can keep all slots busy
+
+
+def task_queries(queries: int, cost: Cost, capacity: Capacity, row_bytes: int = 0) -> int:
+    """The rows in each task of a job with `queries` left. `row_bytes`: the output of one row."""
     if not cost.query_us:
         return QUERIES_UNMEASURED
-    tasks = max(1, -(-queries // best_queries(cost, is_alone=is_alone)))
-    if tasks < workers:
-        tasks = max(tasks, min(workers, queries * cost.query_us // max(SHARE_US, cost.call_us)))
-    return max(1, -(-queries // tasks))
+    work_us = queries * cost.query_us
+    tasks = math.ceil(queries / best_queries(cost, is_alone=capacity.is_alone))
+    tasks = max(tasks, min(capacity.workers, work_us // max(SHARE_US, cost.call_us)))
+    if capacity.shortest_us > CHEAP_US:
+        fewest = math.ceil(max(queries / QUERIES_MAX, queries * row_bytes / LONG_BYTES_MAX))
+        tasks = min(tasks, max(fewest, _tasks_max(work_us, capacity)))
+    return max(1, math.ceil(queries / max(1, tasks)))
+
+
+def _tasks_max(work_us: int, capacity: Capacity) -> int:
+    """The most tasks into which a cluster can afford to divide this much work."""
+    tasks, slots = work_us / capacity.shortest_us, max(1, capacity.slots)
+    if tasks >= TAIL_FACTOR * slots:
+        return int(tasks)
+    if capacity.has_backlog:
+        return int(TAIL_FACTOR * tasks)
+    # Each slot gets equally many, unless the leader would then take longer than the slots.
+    rounds = round(TAIL_FACTOR * tasks / slots)
+    return rounds * slots or min(slots, math.isqrt(work_us // LEADER_US))
 
 
 def spread(size: int, queries: int, workers: int) -> int:
@@ -80,7 +121,3 @@ def spread(size: int, queries: int, workers: int) -> int:
 def least_queries(queries: int, numbers: int) -> int:
     """The size that leaves half of a job's unused task `numbers` for later cuts."""
     return -(-queries // max(1, numbers // 2))
-
-
-def is_far_off(size: int, better: int) -> bool:
-    return max(size, better) >= RESIZE_FACTOR * min(size, better)

@@ -4,7 +4,7 @@ import pytest
 
 from idunno.scheduler.core.common.decisions import ABOUT_MAX, DECISIONS_KEPT, Decisions
 from idunno.scheduler.core.common.rates import BUCKET_MS, LONG_WINDOW_MS, WINDOW_MS, RateWindow
-from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, QUERIES_UNMEASURED, Cost, task_queries
+from idunno.scheduler.core.dispatch.task_size import QUERIES_UNMEASURED, Capacity, Cost, task_queries
 
 
 def test_the_rate_is_of_the_last_ten_seconds_in_machine_time() -> None:
@@ -63,23 +63,21 @@ def test_the_spread_is_over_models_that_had_work_all_the_time_by_weight() -> Non
 
 
 @pytest.mark.parametrize(
-    ("given", "queries", "query_us", "workers", "expected"),
+    ("queries", "query_us", "workers", "expected"),
     [
-        (7, 1_000, 1_000, 4, 7),  # chosen by a user
-        (100_000, 1_000_000, 0, 4, QUERIES_MAX),
-        (0, 1_000, 0, 4, QUERIES_UNMEASURED),
-        (0, 10_000, 5_000, 4, 50),  # 5 ms a query: a quarter of a second
-        (0, 10_000, 1_000, 4, 100),  # 1 ms a query: a tenth
-        (0, 100, 1_000_000, 4, 1),  # 1 s a query
-        (0, 10_000_000, 1, 4, 65_360),  # tasks of one size, at most QUERIES_MAX
-        (0, 20_000, 5, 4, 5_000),  # 0.1 s of work: one task for each worker
-        (0, 20_000, 3, 4, 10_000),  # 0.06 s of work: for two of them
-        (0, 20_000, 1, 4, 20_000),
-        (0, 0, 5, 4, 1),
+        (1_000, 0, 4, QUERIES_UNMEASURED),
+        (10_000, 5_000, 4, 50),  # 5 ms a query: a quarter of a second
+        (10_000, 1_000, 4, 100),  # 1 ms a query: a tenth
+        (100, 1_000_000, 4, 1),  # 1 s a query
+        (10_000_000, 1, 4, 65_360),  # tasks of one size, at most QUERIES_MAX
+        (20_000, 5, 4, 5_000),  # 0.1 s of work: one task for each worker
+        (20_000, 3, 4, 10_000),  # 0.06 s of work: for two of them
+        (20_000, 1, 4, 20_000),
+        (0, 5, 4, 1),
     ],
 )
-def test_how_many_queries_make_a_task(given: int, queries: int, query_us: int, workers: int, expected: int) -> None:
-    assert task_queries(given, queries, Cost(query_us), workers) == expected
+def test_how_many_queries_make_a_task(queries: int, query_us: int, workers: int, expected: int) -> None:
+    assert task_queries(queries, Cost(query_us), Capacity(workers)) == expected
 
 
 def test_decisions_about_many_things_are_bounded_and_those_that_are_alike_counted() -> None:

@@ -1,0 +1,101 @@
+"""Decides when the rest of a running job gets tasks of another size (decisions 19 and 89)."""
+
+from __future__ import annotations
+
+from collections import deque
+from statistics import median_low
+from typing import Final, NamedTuple
+
+from idunno.scheduler.core.dispatch.task_size import AMORTIZED_US_MAX, TASK_US, Capacity, Cost, task_queries
+
+RESULTS_MIN: Final = 3
+"""The results before the first cut. Each further cut waits for twice as many."""
+RESULTS_KEPT: Final = 9
+"""Their median decides, so one slow worker or one odd task changes nothing."""
+RESIZE_FACTOR: Final = 3
+"""A task size that is off by a smaller factor is kept: a busy machine alone doubles task times."""
+BOUND_FACTOR: Final = 1.5
+"""The same, where the cluster's size decides: tasks that are too short overload the leader."""
+FEW_QUERIES: Final = 4
+"""No cut makes tasks smaller than this, or than the plan did. Smaller ones are tried this many
+times larger once, since their time may be nearly all fixed cost."""
+
+
+class FinishedTask(NamedTuple):
+    """The measurements of one task. Tasks are ordered by their duration."""
+
+    took_us: int
+    queries: int
+    output_bytes: int
+
+
+class Resize(NamedTuple):
+    """A new size for the last `tasks` of a job."""
+
+    tasks: int
+    queries: int
+
+
+class Resizer:
+    """The cost of one job's tasks, learned from those that have finished."""
+
+    def __init__(self, planned_queries: int, call_us: int) -> None:
+        self._queries_min = min(FEW_QUERIES, planned_queries)
+        self._planned_call_us = self._call_us = call_us
+        self._cuts = self._count = 0
+        self._recent: deque[FinishedTask] = deque(maxlen=RESULTS_KEPT)
+        self._before_cut: FinishedTask | None = None
+
+    @property
+    def typical(self) -> FinishedTask:
+        """The median of the last tasks."""
+        return median_low(self._recent)
+
+    def record(self, task: FinishedTask, cuts: int) -> None:
+        """Add a task of the present size. `cuts`: how often the job has been cut."""
+        if cuts != self._cuts:
+            self._before_cut = self.typical if self._recent else None
+            self._cuts, self._count = cuts, 0
+            self._recent.clear()
+        self._count += 1
+        self._recent.append(task)
+        if self._count == RESULTS_MIN << cuts and self._before_cut is not None:
+            self._call_us = max(self._planned_call_us, _fixed_us(self._before_cut, self.typical))
+
+    def resize(self, size: int, queued: int, capacity: Capacity) -> Resize | None:
+        """What to do with `queued` tasks of `size` rows that no worker has yet; None: keep them."""
+        if self._count < RESULTS_MIN << self._cuts or not queued:
+            return None
+        task = self.typical
+        cost = Cost.of_task(task.queries, task.took_us, min(self._call_us, task.took_us))
+        all_busy = capacity._replace(workers=0)  # no worker can begin at once
+        better = task_queries(queued * size, cost, all_busy, task.output_bytes // task.queries)
+        better = max(better, self._queries_min)
+        if better >= size * (BOUND_FACTOR if task.took_us < capacity.shortest_us else RESIZE_FACTOR):
+            return Resize(queued, better)
+        if self._is_worth_a_trial(size, queued, capacity):
+            return Resize(queued, FEW_QUERIES * size)
+        if 2 * cost.call_us >= task.took_us:
+            return None  # smaller tasks would end hardly sooner, and do far fewer rows
+        if size >= RESIZE_FACTOR * better and task.took_us >= RESIZE_FACTOR * capacity.shortest_us:
+            return Resize(queued, better)
+        # Of tasks that are long for the cluster's sake, the last one of each slot is divided. That
+        # is decided a round early, so that the cut is written before workers take them.
+        is_long = 2 * task.took_us > capacity.shortest_us > TASK_US
+        if is_long and queued <= 2 * capacity.slots and size >= 2 * better and not capacity.has_backlog:
+            return Resize(min(queued, capacity.slots), better)
+        return None
+
+    def _is_worth_a_trial(self, size: int, queued: int, capacity: Capacity) -> bool:
+        """Whether tasks are tiny, no other size was measured, and the job has time to try one."""
+        is_long_job = queued >= 4 * FEW_QUERIES * max(capacity.slots, RESULTS_MIN << (self._cuts + 1))
+        is_tiny = size <= FEW_QUERIES and self.typical.took_us <= AMORTIZED_US_MAX
+        return is_tiny and is_long_job and self._before_cut is None
+
+
+def _fixed_us(one: FinishedTask, other: FinishedTask) -> int:
+    """The time of a task without rows, on the line through two tasks of different sizes."""
+    if one.queries == other.queries:
+        return 0
+    intercept_us = (one.queries * other.took_us - other.queries * one.took_us) // (one.queries - other.queries)
+    return min(intercept_us, min(one, other, key=lambda task: task.queries).took_us)
