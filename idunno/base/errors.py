@@ -6,9 +6,12 @@
 # Rule 2: an error crosses the wire as (code, text) and arrives as the class that has the code.
 # Rule 3: a bug is an AssertionError. It is logged with its traceback, and never turned into one of
 #         these on purpose.
+# Rule 4: code decides by an error's class and fields. Only `compat` modules read its message.
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from typing import ClassVar, Final, Self
+
+from idunno.base.compat import BAD_ROW, WHEN_GONE
 
 
 class IdunnoError(Exception):
@@ -19,6 +22,14 @@ class IdunnoError(Exception):
     may_have_happened: ClassVar[bool] = True  # False only when the request certainly had no effect
     # True: the same request, with the same request id, may be sent again as it is.
     retryable: ClassVar[bool] = False
+    bad_row: tuple[int, str] | None = None  # the position of the row that is to blame, and why
+
+    @classmethod
+    def of_row(cls, row: int, reason: str) -> Self:
+        """The error of a request of several rows, which has failed for this one."""
+        error = cls(BAD_ROW.format(row, reason))
+        error.bad_row = row, reason
+        return error
 
 
 class InvalidArgument(IdunnoError, ValueError):
@@ -125,8 +136,6 @@ CATCHING_UP: Final = "this node has just started and has not caught up with the 
 """Why a node accepts no credentials and serves no predictions right after it starts."""
 
 WHEN_MOVED: Final = "if all addresses have changed, start each node with `idunno node run --seed OTHER_HOST:PORT`"
-WHEN_GONE: Final = "if too many voters are lost for good, see `idunno recover`"
-"""Clients of all releases recognise a lost quorum by these words."""
 WHEN_LOST: Final = f"{WHEN_MOVED}; {WHEN_GONE}"
 """The last step of a NoQuorum, unless the caller only had too little time."""
 
@@ -191,6 +200,10 @@ class ModelFailed(IdunnoError):
     own error."""
 
     code, http_status, may_have_happened = "model-failed", 422, False
+
+
+class NoRoom(ModelFailed):
+    """A model or its packages need more memory or disk than this node allows."""
 
 
 class Incompatible(IdunnoError):

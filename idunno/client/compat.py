@@ -1,4 +1,4 @@
-"""What the client does differently for nodes before release 0.4.0."""
+"""What the client does differently for nodes of earlier releases."""
 
 from __future__ import annotations
 
@@ -77,6 +77,11 @@ async def owned_by(client: Base, user: str) -> Owned | None:
 async def check_undeploy(client: Base, model: str) -> None:
     with suppress(Incompatible):  # the node checks only the undeploy itself
         await client._call(CHECK_UNDEPLOY, ByModel(model))
+
+
+def unsettled_in(why: str) -> list[str]:
+    """What keeps a cluster from being settled. A node before 0.5.0 tells it only in words."""
+    return [one for one in why.split("; ") if one and one != "there is only one voter"]
 
 
 def may_be_tracked(stored: StoredModel) -> bool:

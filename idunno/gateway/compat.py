@@ -6,16 +6,41 @@ Poll, and sends no Progress.
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
-from idunno.gateway.inference.core.request import InferenceRequest, StreamStep
+from idunno.base.compat import TIMED_OUT, with_bad_row
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, from_code
+from idunno.gateway.inference.core.request import EnvironmentFailed, InferenceRequest, RequestTimedOut, StreamStep
 from idunno.ipc.calls import Ending, Progress, decode_poll
 from idunno.ipc.inference import BatchResponse, StreamRequest
 from idunno.models.openai import PREFILL, ApiError
 from idunno.models.signature import Signature
+
+_EXCEPTION: Final = re.compile(r"\b(?:\w*(?:Error|Exception|Timeout)|gaierror|out of memory)\b")
+_OF_ENVIRONMENT: Final = re.compile(
+    r"(?:OS|Import|ModuleNotFound|Name|FileNotFound|Permission|BrokenPipe|SSL|URL|Operational|Interface)Error"
+    r"|\w*(?:Connect|Timeout|OutOfMemory)\w*|gaierror|out of memory"
+    r"|RuntimeError(?!.*(?i:shape|size|dim|expected|type|tensor))"  # PyTorch rejects inputs so
+    r"|AttributeError: (?:module |'(?!NoneType|DataFrame|Series|Timestamp)[A-Z])"  # a library has changed
+)
+"""Exceptions that a row rarely causes."""
+
+
+def received_error(code: str, text: str) -> IdunnoError:
+    """The error of a model's process or another gateway, with the class and the fields that
+    releases tell each other only in its text."""
+    if code == DeadlineExceeded.code and text.startswith("the request timed out"):
+        return RequestTimedOut(text)
+    name = _EXCEPTION.search(text, endpos=200) if code == ModelFailed.code else None
+    is_of_environment = name is not None and _OF_ENVIRONMENT.match(text, name.start(), 400)
+    return with_bad_row(EnvironmentFailed(text) if is_of_environment else from_code(code, text))
+
+
+def was_killed_at_timeout(crash_reason: str) -> bool:
+    return crash_reason.startswith(TIMED_OUT)
 
 
 def for_any_release(request: StreamRequest, data: bytes) -> StreamRequest:

@@ -34,7 +34,7 @@ from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.constants import Constant, inserted, set_apart
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
-from idunno.inputs.tables.kept import NO_NAMES
+from idunno.inputs.tables.kept import NoNames
 from idunno.inputs.tables.records import category_columns, head_of_text, infer_columns
 from idunno.inputs.tables.schemas import Reading
 from idunno.inputs.tables.sheets import Sheet
@@ -155,7 +155,7 @@ def _for_model(reader: Reader, source: _Input) -> Reader:
     is_table = isinstance(reader, Typed | RecordFile | JsonDocument | Columnar | Sheet)
     if not is_table and (source.want.keep or source.want.keep_all or source.want.is_chosen):
         reader.close()
-        raise InvalidArgument(NO_NAMES)
+        raise NoNames
     if takes_frame(source.signature) and not isinstance(reader, Typed):
         return Typed(reader, source.signature, Reading(), source.plan.schema)
     return Tensors(reader, source.signature) if isinstance(reader, RecordFile | Columnar) else reader

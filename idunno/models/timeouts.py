@@ -8,8 +8,6 @@ LOAD_S: Final = 120.0
 """Enough to load a model of a few GB from a slow disk."""
 TIMEOUT_MAX_S: Final = 3_600.0
 """The highest call or load timeout that model.toml may set."""
-TIMED_OUT: Final = "it did not answer a request within"
-"""The prefix of the reason for a process that was killed at the call timeout. Nodes match it."""
 
 
 class Timeouts(NamedTuple):

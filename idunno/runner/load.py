@@ -66,7 +66,7 @@ def load_model(
     try:
         model, signature = _load(model_kind, setup, on_parts)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so
-        causes = [*(() if " saved with " in str(error) else different), *relaxed.hints(path, str(error))]
+        causes = [*(one for one in different if one not in str(error)), *relaxed.hints(path, str(error))]
         if not causes:
             raise
         raise ModelFailed("; ".join([str(error), *causes])) from error.__cause__

@@ -6,16 +6,13 @@
 from __future__ import annotations
 
 import logging
-from typing import Final
 
-from idunno.base.errors import Exhausted, IdunnoError, NotReady
+from idunno.base.errors import Exhausted, IdunnoError, NoRoom, NotReady
+from idunno.sandbox.host.limits import SizeLimit
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.runner import ModelDied
 
 log = logging.getLogger("idunno.worker")
-
-SIZE_LIMITS: Final = ("model_memory in node.toml", "_disk in node.toml", "the disk is nearly full")
-"""A sandbox reports the limit that it has enforced only in words."""
 
 
 class TrialHost(ModelHost):
@@ -52,5 +49,6 @@ class TrialHost(ModelHost):
 
 
 def _lacks_room(error: IdunnoError) -> bool:
-    was_killed = isinstance(error, ModelDied) and error.killed  # by the kernel, for memory
-    return was_killed or isinstance(error, Exhausted) or any(limit in str(error) for limit in SIZE_LIMITS)
+    if isinstance(error, ModelDied):
+        return error.killed or isinstance(error.exit_reason, SizeLimit)  # the kernel kills for memory
+    return isinstance(error, Exhausted | NoRoom)

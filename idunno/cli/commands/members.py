@@ -97,9 +97,9 @@ def status(check: bool, wait: float | None) -> None:
 
 def _obstacles(response: StatusResponse) -> str:
     """Why the check fails; "" if it passes."""
-    unsettled = response.unsettled
-    if unsettled is None:  # a node before 0.5.0
-        unsettled = [why for why in response.why.split("; ") if why and why != "there is only one voter"]
+    from idunno.client.compat import unsettled_in
+
+    unsettled = unsettled_in(response.why) if response.unsettled is None else response.unsettled
     return "; ".join([*(entry.title for entry in response.attention if entry.level == "now"), *unsettled])
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from idunno.base.compat import batch_rejection_in, unanswered_replay_in
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import attention, owners, render
 from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
@@ -253,10 +254,7 @@ def deploy(
     try:
         info = work(partial(body, must_answer=can_ask() and not (yes or shadow)))
     except ModelFailed as error:
-        from idunno.features.replay.core import ANSWERS_NONE
-
-        refusal, answers_none, _ = str(error).partition(ANSWERS_NONE)
-        if not answers_none:
+        if not (refusal := unanswered_replay_in(error)):
             raise
         note(refusal)
         agree(f"Let it serve {name} anyway?")
@@ -306,7 +304,7 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
     if not signature.batching.is_untried:
         return ""
     why = signature.batching.explanation.partition(": ")[2]
-    reason = why.partition("the model rejected a batch of ")[2].partition(": ")[2]
+    reason = batch_rejection_in(why)
     if reason and not signature.samples and all(spec.type.startswith("float") for spec in signature.inputs):
         what = f"it takes only numbers, but rejects synthetic ones, so it may fail on every row ({reason})"
     elif reason:

@@ -11,7 +11,8 @@ import uuid
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import WHEN_GONE, DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
+from idunno.base.compat import is_quorum_lost
+from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
 from idunno.coordinator.api import STATUS, UPGRADE_CHECK, Status, Upgrade
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import A, Empty, Method, Q
@@ -123,6 +124,6 @@ class Base:
         except DeadlineExceeded:
             return None  # a poll changes nothing, and the session retried it until the deadline
         except NoQuorum as error:
-            if WHEN_GONE in str(error):
+            if is_quorum_lost(error):
                 raise
             return None  # only the caller's own time has run out, during the last read

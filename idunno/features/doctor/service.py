@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from idunno.base.compat import is_release_replaced
 from idunno.base.errors import WHEN_MOVED, Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
@@ -197,7 +198,7 @@ class DoctorService:
 
 
 def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], names: dict[NodeId, str]) -> Finding:
-    if REPLACED in str(error):
+    if is_release_replaced(error):
         return Finding("versions", "warning", f"it was not checked: {REPLACED}", "restart this node", member.name)
     results = {names[source]: one.tcp[member.node][1] for source, one in tried.items() if member.node in one.tcp}
     reaching = [source for source, why in results.items() if not why]

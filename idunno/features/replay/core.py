@@ -21,9 +21,6 @@ EXCEPTIONS: Final = frozenset(
 )
 ERRORS: Final = EXCEPTIONS | {UNREADABLE, PARAMETER, SANDBOX, CRASH, OTHER}
 """Not the names of a model's own exceptions: it could make them from a row."""
-ANSWERS_NONE: Final = ", so it does not take over"
-"""The end of the reason why a version with `must_answer` is refused. Clients look for this text, so
-it must not change."""
 
 
 def fails_all(replay: Replay) -> bool:

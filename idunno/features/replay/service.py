@@ -17,12 +17,13 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from idunno.base.compat import ANSWERS_NONE, STRICT_REFUSAL
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, STRICT_REFUSAL, ModelRecord
-from idunno.features.replay.core import ANSWERS_NONE, CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
+from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
 from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.membership.core.messages import MemberView
 from idunno.models.signature import Signature

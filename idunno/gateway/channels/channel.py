@@ -445,7 +445,7 @@ def _split_response(response: BatchResponse, data: bytes, count: int, version: i
             outcomes[request] = msgspec.structs.replace(outputs, note=note)
     for refusal in response.refused:
         code = refusal.code if refusal.code in PROCESS_ERROR_CODES else ModelFailed.code
-        outcomes[refusal.request] = from_code(code, refusal.text)
+        outcomes[refusal.request] = compat.received_error(code, refusal.text)
     return outcomes
 
 

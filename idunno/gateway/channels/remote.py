@@ -7,7 +7,8 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import ConnectionLost, DecodeError, Exhausted, NotFound, NotReady, Unavailable, from_code
+from idunno.base.errors import ConnectionLost, DecodeError, Exhausted, NotFound, NotReady, Unavailable
+from idunno.gateway import compat
 from idunno.gateway.channels.channel import Channel, ChannelOwner
 from idunno.gateway.control.messages import Predicted
 from idunno.gateway.inference.core.calls import StepRequest
@@ -56,7 +57,7 @@ class RemoteChannel(Channel):
         """Handle the other side's response."""
         choice, now = self.choice, self._owner.clock()
         self._trip.worker, self._trip.process = predicted.worker or self._trip.worker, predicted.process
-        error = from_code(predicted.code, predicted.text) if predicted.code else None
+        error = compat.received_error(predicted.code, predicted.text) if predicted.code else None
         refusal = error if isinstance(error, REFUSALS) and not self.is_pinned else None
         if choice.is_relayed and not self.is_pinned:
             self._replicas.on_relayed(choice, refusal, now)

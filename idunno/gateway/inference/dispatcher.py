@@ -22,7 +22,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
+from idunno.base.errors import Conflict, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
+from idunno.gateway import compat
 from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, finish
 from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
@@ -41,6 +42,7 @@ from idunno.gateway.inference.core.request import (
     ModelRoute,
     Pin,
     Relayed,
+    RequestTimedOut,
     RoundTrip,
     digest,
 )
@@ -49,7 +51,6 @@ from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
 from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
-from idunno.models.timeouts import TIMED_OUT
 from idunno.scheduler.state.printed_lines import redact_with_hint, without_lines
 
 log = logging.getLogger("idunno.gateway")
@@ -264,7 +265,7 @@ class Dispatcher:
             elif request.web_step is not None:
                 how = without_lines(reason) or "it died"
                 finish(request, AppLost(f"the app's process has ended: {how}; see `idunno logs --model {model}`"))
-            elif request.failed_attempts == len(requests) == 1 and reason.startswith(TIMED_OUT):
+            elif request.failed_attempts == len(requests) == 1 and compat.was_killed_at_timeout(reason):
                 # A retry would time out too.
                 finish(request, ModelFailed(f"model {model} was stopped{_crash_note(reason, request)}"))
             elif request.pin is not None:
@@ -425,7 +426,7 @@ class Dispatcher:
         for step in self._web_steps():
             sweep_again = True
             if step.deadline <= now:
-                finish(step, DeadlineExceeded(f"the request timed out waiting for model {step.model}"))
+                finish(step, RequestTimedOut(f"the request timed out waiting for model {step.model}"))
         self._poison = {key: found for key, found in self._poison.items() if found[0] > now}
         for key, pool in list(self._pools.items()):
             if pool.channels and len(pool.idle) == len(pool.channels) and not (pool.queue or pool.busy_remote):

@@ -22,7 +22,14 @@ from idunno.gateway.inference.core.affinity import Search
 from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.queue import Queue
 from idunno.gateway.inference.core.replicas import Choice, Replica, Replicas
-from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, Body, InferenceRequest, ModelRoute, PackedRows
+from idunno.gateway.inference.core.request import (
+    LOAD_WAIT_NOTE,
+    Body,
+    InferenceRequest,
+    ModelRoute,
+    PackedRows,
+    RequestTimedOut,
+)
 from idunno.gateway.inference.core.web_calls import WebStepRequest
 from idunno.ipc.inference import Cost, Offer
 from idunno.wire.calls import MARGIN_S
@@ -185,7 +192,6 @@ class ReplicaPool:
     def time_out(self, request: InferenceRequest, where: str) -> None:
         """Fail a request at its deadline, with the reason if no holder serves the model."""
         model, route = self.key[0], self.route
-        text = f"the request timed out {where} model {model}"
         if not self.channels and self.replicas.refusal is not None:
             why = str(self.replicas.refusal)
             if route is not None and route.state != "deployed":
@@ -193,8 +199,9 @@ class ReplicaPool:
             if request.load_began:
                 waited = LOAD_WAIT_NOTE.format(self._owner.clock() - request.load_began)
                 why = f"{waited} ({why}); see `idunno explain {model}`"
-            text = f"no process of model {model} responded in time: {why}"
-        finish(request, DeadlineExceeded(text))
+            finish(request, DeadlineExceeded(f"no process of model {model} responded in time: {why}"))
+        else:
+            finish(request, RequestTimedOut(f"the request timed out {where} model {model}"))
 
     def _place_conversation(self, first: StepRequest, now: float) -> bool:
         """Make the next offer. A declined step is submitted again. False: no node is left."""

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -10,7 +10,12 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import ColumnSpec, find_column, with_unnamed
 from idunno.models.results import UNTYPED
 
-NO_NAMES: Final = "columns can be kept only from a table whose columns have names"
+
+class NoNames(InvalidArgument):
+    """Columns are chosen by name, but those of the input have none."""
+
+    def __init__(self) -> None:
+        super().__init__("columns can be kept only from a table whose columns have names")
 
 
 def kept_columns(header: Sequence[str], want: ColumnSpec) -> dict[str, int]:
@@ -18,7 +23,7 @@ def kept_columns(header: Sequence[str], want: ColumnSpec) -> dict[str, int]:
     if not want.keep and not want.keep_all:
         return {}
     if not header:
-        raise InvalidArgument(NO_NAMES)
+        raise NoNames
     names = with_unnamed(header)
     indices = range(len(names)) if want.keep_all else [find_column(header, name) for name in want.keep]
     found = {names[index]: index for index in indices}

@@ -26,7 +26,7 @@ from idunno.models.kinds.folders import ENTRY, repository_at, whole, with_own_fi
 from idunno.models.kinds.interface import Kind, ModelFile
 from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
-from idunno.models.kinds.unknown import incomplete, refusal, unsupported
+from idunno.models.kinds.unknown import NoSingleModel, incomplete, refusal, unsupported
 from idunno.models.parts import Parts
 
 GROUP: Final = "idunno.kinds"
@@ -166,8 +166,9 @@ def find_model(path: Path, api: str = "", choices: Choices | None = None) -> Fou
     if found is None and not choices:
         found = _selected(path, api, choices)
     if found is None:
-        why = unsupported(repository_at(path), choices)
-        raise InvalidArgument("; ".join([f"{path} cannot be served as it is: {why}" if why else refusal(path), *notes]))
+        if why := unsupported(repository_at(path), choices):
+            raise InvalidArgument("; ".join([f"{path} cannot be served as it is: {why}", *notes]))
+        raise NoSingleModel("; ".join([refusal(path), *notes]))
     return found
 
 

@@ -17,6 +17,7 @@ from idunno.models import model_toml
 from idunno.models.columns import listed
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.interface import Found, ModelFile
+from idunno.models.kinds.unknown import NoSingleModel
 
 REQUIREMENTS: Final = "requirements.txt"
 FILES_MAX: Final = 998
@@ -105,7 +106,7 @@ def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
     found = [one for one in found if IgnoreFile(path).sends(one.name) is not False]
     found = [one for one in found if one.stem == "model"] or found
     if len(found) > 1:
-        raise InvalidArgument(
+        raise NoSingleModel(
             f"{path} has {len(found)} models, {listed([one.name for one in found])}: deploy one of these files"
         )
     return found[0] if found else None

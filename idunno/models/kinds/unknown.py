@@ -4,6 +4,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.repositories import CONFIG, Choices, Repository
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
@@ -28,6 +29,10 @@ WORKAROUNDS: Final = {
     **dict.fromkeys((".zip", ".tar", ".gz", ".tgz"), "extract it, and deploy the folder"),
 }
 """Advice for a file of no known kind, by its suffix."""
+
+
+class NoSingleModel(InvalidArgument):
+    """A path has no model of a known kind, or several."""
 
 
 def refusal(path: Path) -> str:

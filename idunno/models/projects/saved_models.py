@@ -15,7 +15,7 @@ from idunno.models import model_toml
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.repositories import CONFIG, Choices
-from idunno.models.kinds.unknown import refusal
+from idunno.models.kinds.unknown import NoSingleModel
 from idunno.models.kinds.usage import EXPECT, is_model_file, used_files
 from idunno.models.projects.drafts import draft_advice
 from idunno.models.projects.folder import TESTS, Folder, joined, parents
@@ -34,8 +34,7 @@ def only_model(
     """The one model below a folder that `find_model` has refused with `error`. Raises
     InvalidArgument, OSError."""
     models, root = _models(folder), folder.root
-    is_unknown = str(error).startswith(refusal(root))
-    if "" in models or is_meant_as_model(folder) or not (is_unknown or str(error).endswith("one of these files")):
+    if "" in models or is_meant_as_model(folder) or not isinstance(error, NoSingleModel):
         raise error
     folder.check_complete()
     if not (api or choices) and (why := unusable_apps(folder)):

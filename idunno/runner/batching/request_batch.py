@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.compat import BAD_ROW
 from idunno.base.errors import IdunnoError
 from idunno.base.text import one_line
 from idunno.ipc.inference import BatchResponse, Output, Refusal
@@ -73,5 +74,5 @@ class Batch(msgspec.Struct, frozen=True):
 def row_error(error: str, row: int, rows: int) -> str:
     """Prefix a row error with the row number. The only row of a request gets no number."""
     if rows > 1:
-        return f"row {row}: {error}"
+        return BAD_ROW.format(row, error)
     return f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from idunno.base.compat import BATCH_REJECTED
 from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed
 from idunno.base.text import masked
 from idunno.inputs.common.rows import Bad
@@ -187,7 +188,7 @@ class BatchRejected(ModelFailed):
         """`columns`: its outputs, if only their number is wrong. `rows`: the reasons by position,
         if the model names the rows."""
         reason, rows = masked(reason), {at: masked(why) for at, why in (rows or {}).items()}
-        super().__init__(f"the model rejected a batch of {count}: {reason}")
+        super().__init__(BATCH_REJECTED.format(count, reason))
         self.count, self.reason = count, reason
         self.columns, self.rows = columns, rows
         self.outputs = 0 if columns is None else len(next(iter(columns.values())))

@@ -58,6 +58,10 @@ class PrintMeter:
         return ""
 
 
+class SizeLimit(str):
+    """A reason to kill a process that a node with more memory or disk would not have."""
+
+
 async def exceeded_limit(pid: int, folder: str, limits: Limits, exempt_bytes: Callable[[], int]) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting."""
     loop = asyncio.get_running_loop()
@@ -81,12 +85,12 @@ async def exceeded_limit(pid: int, folder: str, limits: Limits, exempt_bytes: Ca
             quota = min(limits.disk_bytes, max(DISK_QUOTA_MIN, stored + free - DISK_RESERVE))
             if stored > quota:
                 why = f"{limits.disk_setting} in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"
-                return f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})"
+                return SizeLimit(f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})")
             # A process that has just worked may still write megabytes before its next tick.
             is_stale, disk_due_s = ticks != before, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)
         left = limits.memory_bytes - resident - in_files
         if left < 0:
-            return (
+            return SizeLimit(
                 f"it took {megabytes(resident + in_files)} of memory, and may take "
                 f"{megabytes(limits.memory_bytes)} (model_memory in node.toml)"
             )

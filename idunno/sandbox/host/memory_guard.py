@@ -18,7 +18,7 @@ from typing import Final, Protocol, TypeVar
 
 from idunno.base import tasks
 from idunno.base.tasks import until_beat_s
-from idunno.sandbox.host.limits import IDLE_S, MEMORY_BYTES_PER_S, POLL_MIN_S, megabytes
+from idunno.sandbox.host.limits import IDLE_S, MEMORY_BYTES_PER_S, POLL_MIN_S, SizeLimit, megabytes
 
 log = logging.getLogger("idunno.worker")
 
@@ -106,11 +106,12 @@ class MemoryGuard:
         if victim is None:
             return False
         grown = max(0, sizes[victim] - before.get(victim, 0))
-        victim.kill_for(
+        reason = SizeLimit(
             f"the node had only {megabytes(left)} of its {megabytes(self._usable)} of memory left, and this "
             f"process took {megabytes(sizes[victim])}, {megabytes(grown)} of it in the last seconds: "
             "give the node more memory, or lower model_memory in node.toml"
         )
+        victim.kill_for(reason)
         with suppress(TimeoutError):
             async with asyncio.timeout(EXIT_S):
                 await victim.exited()

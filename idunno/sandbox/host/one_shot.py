@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.os_errors import reason
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.spawn import ending
-from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.limits import Limits, SizeLimit
 from idunno.sandbox.host.sandboxes import Sandboxes
 
 STEP_S: Final = 3_600.0
@@ -50,7 +50,7 @@ async def finished(
             raise ModelFailed(f"{failure} within {STEP_S:g} s: {lines.last()}") from None
         if status := sandbox.transport.get_returncode():
             how = sandbox.kill_reason or (lines.last(after="ERROR: ") if status > 0 else "") or ending(status)
-            raise ModelFailed(f"{failure}: {how}")
+            raise (NoRoom if isinstance(how, SizeLimit) else ModelFailed)(f"{failure}: {how}")
         yield sandbox.own
     finally:
         await sandbox.close()

@@ -21,7 +21,7 @@ from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.coordinator.state_machine.schema.records import JobRecord, may_work
-from idunno.coordinator.state_machine.state.attempts import are_used_up, was_lost
+from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.membership.core.events import Changed, MemberView
 from idunno.scheduler.core.common.config import SchedulerConfig
@@ -209,7 +209,7 @@ class SchedulerLeader:
         attempts = (
             record.plan_attempts if task == PLAN else self._cluster.machine.ledger.task(record.job, task).attempts
         )
-        if was_lost(attempts[-1]):
+        if attempts[-1].was_lost:
             return
         if not are_used_up(attempts, record) and self._ready.attempts(record.job, task) < 0:
             return  # the task ended with this attempt: no worker can read the input

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import ModelFailed, NoRoom
 from idunno.models.hosted.devices import DeviceUse, Gpu, estimate_gpu_memory
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size, residency_ms
 
@@ -320,7 +320,7 @@ class ModelMemory:
                 f"{format_size(most)}: see gpu_memory in node.toml"
             )
         if self._strict and model.is_measured and model.need > self.limit:
-            raise ModelFailed(
+            raise NoRoom(
                 f"model {key[0]} needs {format_size(model.need)} of memory, and model_memory in node.toml "
                 f"allows {format_size(self.limit)}"
             )

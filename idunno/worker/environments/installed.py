@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Sequence, Set
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import NoRoom
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import megabytes
 from idunno.worker.environments.wheel_lists import Wheel
@@ -83,7 +83,7 @@ class Installed:
         sizes = await on_disk(lambda: self._link(wheels, environment))
         needed = await self.tidy(sizes)
         if needed > self._bytes_max:
-            raise ModelFailed(
+            raise NoRoom(
                 f"with this model's, the packages in use on this worker take {megabytes(needed)}, but the limit is "
                 f"{megabytes(self._bytes_max)}: raise environments_disk in node.toml, or undeploy a model"
             )

@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.text import some_of
 from idunno.ipc.last_lines import LastLines
 from idunno.models.kinds.requirements import name_of
@@ -89,6 +89,8 @@ class Resolver:
                 own = [line for line in wanted.lines if line.startswith((WHEELS, NO_DEPS))]
                 return await download(settings, wanted, own, lines)
             return await _preferring(wanted, partial(download, settings, Wanted(wanted.lines)), lines)
+        except NoRoom:
+            raise
         except ModelFailed as error:
             more = f"; with wheels/ alone: {alone}" if alone.partition(" | ")[0] not in str(error) else ""
             is_final = not pins and (isinstance(error, Unresolvable) or _nothing_fits(lines))

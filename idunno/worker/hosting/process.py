@@ -22,6 +22,7 @@ from typing import Final, NoReturn, TypeVar
 
 from msgspec.structs import replace
 
+from idunno.base.compat import TIMED_OUT
 from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, RowsInteract, from_code
 from idunno.base.os_errors import reason
 from idunno.base.tasks import is_set_within, until_beat_s
@@ -67,7 +68,7 @@ from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.web import SHUTDOWN_S, WEB
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
-from idunno.models.timeouts import CALL_S, LOAD_S, TIMED_OUT, how_to_raise
+from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from idunno.base.compat import is_worker_lost
 from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
 from idunno.jobs.datasets.spec import Receipt as Receipt
@@ -202,8 +203,6 @@ class WorkerRecord(Record, frozen=True):
 
 
 NEVER_SERVED: Final = -1
-STRICT_REFUSAL: Final = "strict refuses it"
-"""In a worker's error. The state machine looks for this text, so it must not change."""
 
 
 class ModelRecord(Record, frozen=True):
@@ -282,6 +281,10 @@ class Output(Record, frozen=True):
 class Attempt(Record, frozen=True):
     node: NodeId
     error: str
+
+    @property
+    def was_lost(self) -> bool:
+        return is_worker_lost(self.error)
 
 
 class TaskRecord(Record, frozen=True):

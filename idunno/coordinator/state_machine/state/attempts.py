@@ -13,12 +13,6 @@ LOSSES_FORGIVEN: Final = 3
 losses count, because the task may be what kills them."""
 
 
-def was_lost(attempt: Attempt) -> bool:
-    """Whether the attempt ended because its worker was lost, not because the worker failed at the
-    task. Only the scheduler's own errors begin with this word."""
-    return attempt.error.startswith("worker ")
-
-
 def are_used_up(attempts: Sequence[Attempt], job: JobRecord) -> bool:
-    forgiven = 0 if job.dataset is None else min(LOSSES_FORGIVEN, sum(map(was_lost, attempts)))
+    forgiven = 0 if job.dataset is None else min(LOSSES_FORGIVEN, sum(one.was_lost for one in attempts))
     return len(attempts) - forgiven >= ATTEMPTS_ALLOWED

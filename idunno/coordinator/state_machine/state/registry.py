@@ -22,6 +22,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.compat import is_strict_refusal
 from idunno.base.errors import Conflict, Exhausted, NotFound, NotReady
 from idunno.base.ids import NodeId, check_label
 from idunno.base.latency import Timing
@@ -38,7 +39,6 @@ from idunno.coordinator.state_machine.schema.commands import (
 )
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
-    STRICT_REFUSAL,
     UPSTREAM,
     ModelRecord,
     PastDeploy,
@@ -510,7 +510,7 @@ class Registry:
         is_final = command.is_final and record.before == NEVER_SERVED and all(w.state != "ready" for w in workers)
         if is_final:  # other workers would fail too
             record = msgspec.structs.replace(record, workers=tuple(w for w in workers if w.state == "failed"))
-        if is_final and STRICT_REFUSAL in error:
+        if is_final and is_strict_refusal(error):
             self._models[model].reject(version, "replay")
         record = msgspec.structs.replace(record, failure_is_final=is_final)
         self._put(record, name_of, lost=f"{name_of(node)}: {error[:ERROR_MAX]}")

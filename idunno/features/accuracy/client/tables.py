@@ -61,13 +61,15 @@ def read(data: Any) -> Columns:
 def _of_file(path: str) -> Columns:
     from idunno.inputs.common.rows import Bad, Budget, Converted, Table, read_fast
     from idunno.inputs.formats import open_source
-    from idunno.inputs.tables.kept import NO_NAMES
+    from idunno.inputs.tables.kept import NoNames
 
     kind, options = kind_of_name(path) or "csv", Options(keep_all=True)
     try:
         source = open_source(path, kind, rules="labels", signature=_ANY_TABLE, options=options)
+    except NoNames as error:
+        raise InvalidArgument(NO_HEADER) from error
     except InvalidArgument as error:
-        raise InvalidArgument(NO_HEADER if str(error) == NO_NAMES else f"the labels cannot be read: {error}") from error
+        raise InvalidArgument(f"the labels cannot be read: {error}") from error
     try:
         count, first, columns = source.count(), 0, Columns()
         if count > ROWS_MAX:

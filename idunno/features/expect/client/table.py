@@ -25,7 +25,7 @@ from idunno.inputs.common.rows import ArrowRows, Bad, Budget, Reader, Table
 from idunno.inputs.formats import open_by_content
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
-from idunno.inputs.tables.kept import NO_NAMES
+from idunno.inputs.tables.kept import NoNames
 from idunno.inputs.tables.records import head_of_text
 from idunno.inputs.tables.sheets import Sheet
 from idunno.models import model_toml
@@ -119,7 +119,7 @@ def read(given: object, encode: Encode) -> ExpectedTable:
             with closing(_open(copy.name, kind)) as reader:
                 return _table_of(reader, path)
     except InvalidArgument as error:
-        why = NO_HEADER if str(error) == NO_NAMES else error
+        why = NO_HEADER if isinstance(error, NoNames) else error
         raise InvalidArgument(f"{_name_of(path)} cannot be used to check the outputs: {why}") from None
 
 

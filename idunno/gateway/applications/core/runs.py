@@ -15,7 +15,6 @@
 #         application makes of them.
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -433,10 +432,10 @@ class Run:
                 return error
             return from_code(error.code, f"canary version {request.version}: {error}")
         model = f" ({request.state.variant})" if request is not None else ""
-        cause = str(error)
-        if request is not None and 0 < len(request.indices) < self._rows:
-            cause = _renumber_row(cause, request.indices)
-        text = f"stage {self._stage}{model} of application {application.name}: {cause}"
+        if request is not None and error.bad_row and error.bad_row[0] < len(request.indices) < self._rows:
+            row, reason = error.bad_row
+            error = error.of_row(request.indices[row], reason)  # the model has got only these rows
+        text = f"stage {self._stage}{model} of application {application.name}: {error}"
         stages = self.plan.stages[1 : self._stage]
         if isinstance(error, (InvalidArgument, DecodeError)) and any(stage.mode != "choose" for stage in stages):
             return ModelFailed(text)  # the rejected input is not the client's
@@ -473,14 +472,6 @@ class Run:
         for shadow in self._shadows:
             if not self.awaits(shadow.model):
                 shadow.submit()
-
-
-def _renumber_row(cause: str, indices: Sequence[int]) -> str:
-    """Map a row number in a model's error back to the request: the model got only `indices`."""
-    found = re.match(r"row (\d{1,9}): ", cause)
-    if found is None or int(found[1]) >= len(indices):
-        return cause
-    return f"row {indices[int(found[1])]}: {cause[found.end() :]}"
 
 
 class _StageRequest(InferenceRequest):

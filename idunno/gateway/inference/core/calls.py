@@ -19,6 +19,7 @@ import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
 from idunno.base.text import join_notes
+from idunno.gateway import compat
 from idunno.gateway.inference.core.affinity import Search
 from idunno.gateway.inference.core.request import (
     DEADLINE_S,
@@ -234,7 +235,7 @@ class OpenCall:
         if (failure := ending.failure) is None:
             self._end(Answered(version, note=join_notes(ending.note, self.note), ending=ending))
         elif self.is_generator:
-            self.finish(ModelFailed(failure.message))
+            self.finish(compat.received_error(ModelFailed.code, failure.message))
         else:
             self.finish(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
 

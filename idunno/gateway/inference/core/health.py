@@ -8,7 +8,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -19,6 +18,7 @@ from idunno.gateway.inference.core.breaker import FAILURES, SLOW_S, BreakerOpen
 from idunno.gateway.inference.core.request import (
     Backend,
     Body,
+    EnvironmentFailed,
     InferenceRequest,
     ModelRoute,
     Outputs,
@@ -42,15 +42,6 @@ RAISES: Final = "its code raises an error"
 DIES: Final = "its process crashes, or is stopped at its timeout"
 HANGS: Final = "it does not respond in time"
 UNAVAILABLE: Final = "it is unavailable, or responds with a server error"
-
-_EXCEPTION: Final = re.compile(r"\b(?:\w*(?:Error|Exception|Timeout)|gaierror|out of memory)\b")
-_OF_ENVIRONMENT: Final = re.compile(
-    r"(?:OS|Import|ModuleNotFound|Name|FileNotFound|Permission|BrokenPipe|SSL|URL|Operational|Interface)Error"
-    r"|\w*(?:Connect|Timeout|OutOfMemory)\w*|gaierror|out of memory"
-    r"|RuntimeError(?!.*(?i:shape|size|dim|expected|type|tensor))"  # PyTorch rejects inputs so
-    r"|AttributeError: (?:module |'(?!NoneType|DataFrame|Series|Timestamp)[A-Z])"  # a library has changed
-)
-"""Exceptions that a row rarely causes. Only their texts leave the model's process."""
 
 
 class FailingVersion(msgspec.Struct, frozen=True):
@@ -102,8 +93,7 @@ def _cause_of(request: InferenceRequest, error: IdunnoError) -> str:
 
 def _is_fault(cause: str, error: IdunnoError, seconds: float) -> bool:
     if cause == RAISES:
-        name = _EXCEPTION.search(str(error), endpos=200)
-        return name is not None and _OF_ENVIRONMENT.match(str(error), name.start(), 400) is not None
+        return isinstance(error, EnvironmentFailed)
     return seconds >= SLOW_S if cause == HANGS else bool(cause)
 
 

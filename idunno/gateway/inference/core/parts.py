@@ -1,7 +1,6 @@
 # Splits a request of many rows into parts, so that other requests are served in between.
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -10,8 +9,6 @@ from idunno.base.text import join_notes
 from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX, InferenceRequest, Outputs, PackedRows, Tensor
 
 TOO_LARGE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
-_match_row: Final = re.compile(r"row (\d+): ").match
-"""How a process names a row of a request that has several (runner/batching/request_batch.py)."""
 
 
 class RequestPart(InferenceRequest):
@@ -44,12 +41,9 @@ class RequestPart(InferenceRequest):
 
     def failed(self, error: IdunnoError) -> None:
         self.parent.trip, self.parent.failed_attempts = self.trip, self.failed_attempts
-        if isinstance(error, ModelFailed):  # the client counts the rows of its whole request
-            text = str(error)
-            if found := _match_row(text):
-                error = ModelFailed(f"row {self._first_row + int(found[1])}: {text[found.end() :]}")
-            elif self._rows == 1:
-                error = ModelFailed(f"row {self._first_row}: {text}")
+        if isinstance(error, ModelFailed) and (error.bad_row or self._rows == 1):
+            row, reason = error.bad_row or (0, str(error))
+            error = error.of_row(self._first_row + row, reason)  # the client counts the rows of its whole request
         self._split.fail(error)
 
 

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
 from idunno.ipc.inference import BatchRequest, Offer, StreamRequest, WebStep
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
@@ -34,6 +34,14 @@ _LOAD_WAIT: Final = re.compile(f"(; )?{LOAD_WAIT_NOTE.replace('{:.1f}', '[0-9.]+
 
 class Stopping(Unavailable):
     """This gateway ends. Another one can answer, so no application's default replaces it."""
+
+
+class EnvironmentFailed(ModelFailed):
+    """A model's code has raised an exception that a row rarely causes, such as an ImportError."""
+
+
+class RequestTimedOut(DeadlineExceeded):
+    """A request has waited for its model until its deadline, and no other cause is known."""
 
 
 class Body(msgspec.Struct, frozen=True, gc=False):

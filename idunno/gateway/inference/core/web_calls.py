@@ -11,7 +11,15 @@ from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed, NotFound, Unavailable
 from idunno.gateway.inference.core.calls import MISMATCH, Calls, OpenCall, Outcome
-from idunno.gateway.inference.core.request import Body, Chunk, InferenceRequest, Outputs, Pin, StreamStep
+from idunno.gateway.inference.core.request import (
+    Body,
+    Chunk,
+    InferenceRequest,
+    Outputs,
+    Pin,
+    RequestTimedOut,
+    StreamStep,
+)
 from idunno.ipc.inference import Step, WebStep
 from idunno.models.hosted.web import Headers, WebRequest, is_declared
 from idunno.models.signature import Signature
@@ -129,7 +137,7 @@ class WebCall(OpenCall):
 
     def _after_sending(self, error: IdunnoError) -> IdunnoError:
         """An error that does not invite a proxy to repeat the request."""
-        if isinstance(error, DeadlineExceeded) and str(error).startswith("the request timed out"):
+        if isinstance(error, RequestTimedOut):
             return DeadlineExceeded(f"the app did not respond within {self.timeout_s:.0f} s; {how_to_raise('timeout')}")
         is_lost = isinstance(error, AppLost | Unavailable) or (self.pin and isinstance(error, Exhausted))
         if is_lost and not self.may_repeat:

@@ -22,7 +22,6 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Attempt
-from idunno.coordinator.state_machine.state.attempts import was_lost
 
 STRIKES: Final = 3
 """The failures that exclude a worker: one may be chance, and two may be two bad tasks."""
@@ -40,7 +39,7 @@ TaskKey: TypeAlias = tuple[str, int]  # job, task
 
 def failed_at(attempts: Iterable[Attempt]) -> frozenset[NodeId]:
     """The workers that have failed at the task."""
-    return frozenset(attempt.node for attempt in attempts if not was_lost(attempt))
+    return frozenset(attempt.node for attempt in attempts if not attempt.was_lost)
 
 
 class Exclusion(msgspec.Struct, frozen=True):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from idunno.base.compat import STRICT_REFUSAL
 from idunno.client.declarations.rollouts import FILE, Verdict, decide
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import STRICT_REFUSAL, ModelFile
+from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.coordinator.state_machine.state.deploy_history import REMEMBERED
 from idunno.scheduler.handlers.applications import _history
 from tests.support.state_machine import N1, SYSTEM, World, block, machine_from, snapshot_of

@@ -70,7 +70,8 @@ class Gateway:
             for row in rows:
                 values.append(MODELS[prediction.model](row, version))
         except TypeError:
-            prediction.failed(InvalidArgument(f"row {len(values)}: " * (len(rows) > 1) + "a row is no list"))
+            why = "a row is no list"
+            prediction.failed(InvalidArgument.of_row(len(values), why) if len(rows) > 1 else InvalidArgument(why))
         else:
             prediction.done(Outputs(version, tuple(map(msgspec.json.encode, values))))
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from idunno.base.compat import TIMED_OUT
 from idunno.base.errors import Unavailable
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import ChannelFree, Predict, Predicted, encode, from_gateway
@@ -18,7 +19,6 @@ from idunno.gateway.inference.pool import BYPASS_AFTER
 from idunno.ipc.chunk_size import FIRST_ROWS
 from idunno.ipc.inference import BatchResponse, BodyRequest, Output, Refusal, RowsRequest, StreamRequest
 from idunno.ipc.packets import Ended, Packets, pair
-from idunno.models.timeouts import TIMED_OUT
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Process, Request, hang, next_of, world
 

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, InvalidArgument, ModelFailed, NotReady
+from idunno.gateway.compat import received_error
 from idunno.gateway.inference.core import health
 from idunno.gateway.inference.core.request import Body, Load, ModelRoute, Outputs, RoundTrip
 from idunno.gateway.inference.service import ClientRequest, InferenceService
@@ -15,10 +16,10 @@ from tests.support.fake_gateway import World
 GOOD, BAD = b"[1]", b"[-1]"
 CRASH, HANG = "crash", "hang"
 BAD_ROW_ERRORS = [
-    ModelFailed("ValueError: negative"),
-    ModelFailed("row 3: KeyError: 'OSError'"),
-    ModelFailed("RuntimeError: mat1 and mat2 shapes cannot be multiplied"),
-    ModelFailed("AttributeError: 'int' object has no attribute 'lower'"),
+    received_error(ModelFailed.code, "ValueError: negative"),
+    received_error(ModelFailed.code, "row 3: KeyError: 'OSError'"),
+    received_error(ModelFailed.code, "RuntimeError: mat1 and mat2 shapes cannot be multiplied"),
+    received_error(ModelFailed.code, "AttributeError: 'int' object has no attribute 'lower'"),
     InvalidArgument("a column is missing"),
     Exhausted("too many rows wait"),
 ]
@@ -148,7 +149,7 @@ def test_a_few_rows_that_crash_a_working_model_are_faults_but_no_problem():
 def test_a_model_with_network_access_is_listed_without_a_probe(text):
     gateway = Gateway(has_network=True)
     gateway.send()
-    gateway.fault = ModelFailed(text)
+    gateway.fault = received_error(ModelFailed.code, text)
     assert gateway.watch(60, gateway.send)[2:] == [True] * 18
     gateway.fault = None
     assert gateway.watch(3, gateway.send) == [False]
@@ -157,7 +158,7 @@ def test_a_model_with_network_access_is_listed_without_a_probe(text):
 
 def test_a_model_that_has_never_answered_is_listed_once_several_callers_fail():
     gateway = Gateway()
-    gateway.fault = ModelFailed("KeyError: 'x'")
+    gateway.fault = received_error(ModelFailed.code, "KeyError: 'x'")
     for caller in "aaaaabbbbc":
         assert gateway.watch(3) == [False]
         gateway.send(caller=caller)

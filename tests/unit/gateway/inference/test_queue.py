@@ -4,6 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFailed
+from idunno.gateway.compat import received_error
 from idunno.gateway.inference.core import queue as queueing
 from idunno.gateway.inference.core.parts import SplitRequest
 from idunno.gateway.inference.core.queue import Queue
@@ -150,7 +151,7 @@ def test_the_tensors_of_parts_are_one_tensor() -> None:
 def test_a_rejected_row_has_its_number_in_the_whole_request(size: int, said: str, told: str) -> None:
     large = Large()
     assert isinstance(large.content, PackedRows)
-    SplitRequest(large, large.content, size).parts[2].failed(ModelFailed(said))
+    SplitRequest(large, large.content, size).parts[2].failed(received_error(ModelFailed.code, said))
     assert str(large.error) == told
 
 
