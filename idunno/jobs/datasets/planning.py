@@ -14,7 +14,7 @@ from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import Manifest, Part, part_name
 from idunno.jobs.datasets.outcome import first_of, obsolete_parts
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Span
-from idunno.jobs.datasets.sizing import Sizer
+from idunno.jobs.datasets.sizing import RunCapacity, Sizer
 from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec
 from idunno.jobs.datasets.stored_plan import Split
 from idunno.jobs.store import ABSENT, Entry
@@ -29,11 +29,11 @@ class RunPlan(NamedTuple):
 
 
 class Planner:
-    """`manifest` has this run's model, options and types, and the last run's parts. The caller
-    opens the files in `to_divide`, and then calls `plan`."""
+    """Plans one run. `manifest` has its model, options and types, and the last run's parts. The
+    caller opens the files in `to_divide`, and then calls `plan`."""
 
     def __init__(
-        self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, output: Mapping[str, Entry], slots: int
+        self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, output: Mapping[str, Entry], capacity: RunCapacity
     ) -> None:
         self._spec, self._inputs, self._manifest, self._output = spec, inputs, manifest, output
         self._recipe = manifest.model, manifest.options_hash
@@ -46,9 +46,12 @@ class Planner:
         covered = {file.name for part in self._reused for file in part.inputs}
         self._new = [file for file in inputs.files if file.name not in covered]
         rows = sum(self._rows(part.inputs, part.span) for part in self._reused if part.state == "pending")
-        self._sizer = Sizer(manifest.cost, rows + self._rows(self._new), slots, spec.batch_size)
-        tables = () if self._is_grouped or spec.per_file else self._new
-        self.to_divide = [file for file in tables if self._sizer.divides(file, has_footer=inputs.kind == "parquet")]
+        self._new_rows = self._rows(self._new)
+        self._sizer = Sizer(manifest.cost, rows + self._new_rows, capacity, spec.batch_size)
+        self.expected_splits = (rows + self._new_rows) // self._sizer.rows
+        tables = () if self._is_grouped or spec.per_file else self._with_later_rows()
+        has_footer = inputs.kind == "parquet"
+        self.to_divide = [file for file, later in tables if self._sizer.divides(file, later, has_footer=has_footer)]
 
     def plan(self, layouts: Mapping[str, Layout | str]) -> RunPlan:
         """`layouts`: of each file in `to_divide`, or why it has none. Raises InvalidArgument."""
@@ -112,13 +115,20 @@ class Planner:
                 self.dropped |= gone
                 yield self._pending(f"{_stem(part.name)}.{self._spec.format}", present)
 
-    def _new_tables(self, layouts: Mapping[str, Layout | str]) -> Iterator[Part]:
+    def _with_later_rows(self) -> Iterator[tuple[Entry, int]]:
+        """Each new table, with the estimated rows of those after it."""
+        later = self._new_rows
         for file in self._new:
+            later -= self._manifest.cost.rows_of(file)
+            yield file, later
+
+    def _new_tables(self, layouts: Mapping[str, Layout | str]) -> Iterator[Part]:
+        for file, later in self._with_later_rows():
             layout = layouts.get(file.name, "")
             if isinstance(layout, str):
                 yield self._pending(part_name(file.name, 0, self._spec.format), [file], error=layout)
                 continue
-            for number, span in enumerate(self._sizer.spans(layout)):
+            for number, span in enumerate(self._sizer.spans(layout, later)):
                 yield self._pending(part_name(file.name, number, self._spec.format), [file], span)
 
     def _new_groups(self) -> Iterator[Part]:
@@ -127,11 +137,14 @@ class Planner:
         by_folder: dict[str, list[Entry]] = defaultdict(list)
         for file in self._new:
             by_folder[folder_of(file.name)].append(file)
-        for group in (group for files in by_folder.values() for group in self._sizer.groups(files)):
-            names = (part_name(group[0].name, number, self._spec.format) for number in count())
-            name = next(name for name in names if _stem(name) not in taken)
-            taken.add(_stem(name))
-            yield self._pending(name, group)
+        later = self._new_rows
+        for files in by_folder.values():
+            later -= len(files)
+            for group in self._sizer.groups(files, later):
+                names = (part_name(group[0].name, number, self._spec.format) for number in count())
+                name = next(name for name in names if _stem(name) not in taken)
+                taken.add(_stem(name))
+                yield self._pending(name, group)
 
     def _left_over(self, part: Part) -> Part:
         if any(file.name in self._files for file in part.inputs):

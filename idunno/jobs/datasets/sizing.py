@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, pairwise
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -20,6 +21,15 @@ PART_ROWS: Final = 1_000
 """A part has at least so many, if they take less than LONG_S."""
 SPLITS_PER_SLOT: Final = 8
 """So that the slots end at about the same time."""
+SHARED_SPLITS_PER_SLOT: Final = 32
+"""Beside other jobs, so that even a short run has enough turns for a fair share."""
+SHARED_S: Final = 1.0
+"""No split is made shorter for that."""
+TAIL_PIECES: Final = 3
+"""The last splits of a short run are divided into this many, of at least TAIL_S."""
+TAIL_S: Final = 0.25
+ROWS_MIN: Final = 4
+"""Holds unless it would leave slots idle: on a busy machine, the sample makes any row seem slow."""
 SPLITS_WANTED_MAX: Final = 200_000
 SPLIT_BYTES: Final = 64 * 1024**2
 """Read or written. Each slot has a copy on its node's disk."""
@@ -45,37 +55,58 @@ class RowCost(msgspec.Struct, frozen=True):
         return max(1, round(file.size / self.file_bytes))
 
 
+class RunCapacity(NamedTuple):
+    """What the cluster offers to a run."""
+
+    slots: int
+    shortest_s: float = 0.0  # of a task, so that the leader keeps up
+    is_shared: bool = False  # with other jobs, which also use the slots that its end leaves idle
+
+
 class Sizer:
-    """For a run of about `rows` on so many `slots`. `batch_size`: a user's rows for each split."""
+    """Divides a run of about `rows` into splits. `batch_size`: a user's rows for each split.
 
-    def __init__(self, cost: RowCost, rows: int, slots: int, batch_size: int = 0) -> None:
-        self._cost, self._slots, self._is_given = cost, slots, bool(batch_size)
-        self._row_s = cost.seconds + cost.fetched_bytes / READ_BYTES_PER_S
+    In all methods, `later` is the number of the run's rows that follow those in question.
+    """
+
+    def __init__(self, cost: RowCost, rows: int, capacity: RunCapacity, batch_size: int = 0) -> None:
+        self._cost, self._slots, self._is_given = cost, capacity.slots, bool(batch_size)
+        self._row_s = row_s = cost.seconds + cost.fetched_bytes / READ_BYTES_PER_S
         self._row_bytes = max(cost.fetched_bytes, cost.output_bytes)
-        self._share = rows / slots
-        size = max(SPLIT_S / self._row_s, min(PART_ROWS, LONG_S / self._row_s), rows / SPLITS_WANTED_MAX)
-        size = min(size, max(self._share / SPLITS_PER_SLOT, SHORT_S / self._row_s), SPLIT_BYTES / self._row_bytes)
-        self.rows = batch_size or max(1, int(size))
+        self._share = rows / capacity.slots
+        size = max(SPLIT_S / row_s, min(PART_ROWS, LONG_S / row_s), rows / SPLITS_WANTED_MAX)
+        size = min(size, max(self._share / SPLITS_PER_SLOT, SHORT_S / row_s))
+        if capacity.is_shared:
+            size = min(size, max(self._share / SHARED_SPLITS_PER_SLOT, SHARED_S / row_s))
+        least = min(max(ROWS_MIN, capacity.shortest_s / row_s), math.ceil(self._share))
+        self.rows = batch_size or max(1, int(min(max(size, least), SPLIT_BYTES / self._row_bytes)))
+        self._tail_rows = self.rows
+        if not (batch_size or capacity.is_shared) and self._share < GAIN * self.rows:
+            self._tail_rows = min(self.rows, math.ceil(max(self.rows / TAIL_PIECES, TAIL_S / row_s, ROWS_MIN)))
 
-    def divides(self, file: Entry, *, has_footer: bool) -> bool:
+    def _size(self, later: int) -> int:
+        """The rows of a split. The last ones of a short run are smaller, so slots end together."""
+        return self._tail_rows if later < (self._slots - 1) * self.rows else self.rows
+
+    def divides(self, file: Entry, later: int, *, has_footer: bool) -> bool:
         """Whether the planner should open a table. All slots wait meanwhile."""
         rows = self._cost.rows_of(file)
-        if self._is_given or rows <= 1.5 * self.rows:
+        if self._is_given or rows <= 1.5 * self._size(later):
             return self._is_given
         seconds, opening_s = rows * self._row_s, FOOTER_S if has_footer else file.size / READ_BYTES_PER_S
         is_too_large = seconds > 2 * LONG_S or rows * self._row_bytes > UNDIVIDED_BYTES_MAX or rows > self._share
-        return is_too_large or seconds > GAIN * self._slots * opening_s
+        is_in_tail = self._size(later) < self.rows  # there, the slots would wait for the file instead
+        return is_too_large or seconds > (TAIL_PIECES if is_in_tail else GAIN) * self._slots * opening_s
 
-    def spans(self, layout: Layout) -> Iterator[Span]:
-        """Small blocks are joined, and large ones divided."""
+    def spans(self, layout: Layout, later: int) -> Iterator[Span]:
+        """The splits of a table: small blocks are joined, and large ones divided."""
         whole = layout.text
         rows, offsets = [0, *accumulate(layout.rows)], [*accumulate(layout.sizes, initial=whole.start if whole else 0)]
         for first, last in pairwise([0, *self._cuts(rows, offsets)]):
             text = whole and TextRange(whole.head, offsets[first], offsets[last], rows[first])
-            count = rows[last] - rows[first]
-            pieces = self._pieces(count, offsets[last] - offsets[first])
-            for start, end in pairwise(rows[first] + count * at // pieces for at in range(pieces + 1)):
-                yield Span(start, end, text)
+            fetched = offsets[last] - offsets[first]
+            for usual in self._pieces(Span(rows[first], rows[last], text), self.rows, fetched):
+                yield from self._pieces(usual, self._size(later + rows[-1] - usual.last), fetched)
 
     def _cuts(self, rows: Sequence[int], offsets: Sequence[int]) -> Iterator[int]:
         """Between blocks, each at the boundary that is nearest to an equal share."""
@@ -85,21 +116,31 @@ class Sizer:
                 yield (first := at)
         yield len(rows) - 1
 
-    def _pieces(self, rows: int, size: int) -> int:
-        """For blocks of `size` bytes, which each piece must fetch again."""
-        if self._is_given:
-            return max(1, -(-rows // self.rows))
-        least_s = min(2 * LONG_S, GAIN * size / READ_BYTES_PER_S)
+    def _pieces(self, span: Span, size: int, fetched_bytes: int) -> Iterator[Span]:
+        """Equal pieces of about `size` rows, or more if each must fetch many bytes again."""
+        rows = span.last - span.first
+        least_s = min(2 * LONG_S, GAIN * fetched_bytes / READ_BYTES_PER_S)
         least = min(least_s / self._cost.seconds, UNDIVIDED_BYTES_MAX / self._cost.output_bytes)
-        return max(1, round(rows / max(self.rows, least)))
+        count = max(1, math.ceil(rows / size) if self._is_given else round(rows / max(size, least)))
+        for first, last in pairwise(span.first + rows * at // count for at in range(count + 1)):
+            yield Span(first, last, span.text)
 
-    def groups(self, files: Sequence[Entry]) -> Iterator[list[Entry]]:
-        """Of files that are one row each."""
-        count = -(-len(files) // min(self.rows, GROUP_FILES_MAX))
+    def groups(self, files: Sequence[Entry], later: int) -> Iterator[list[Entry]]:
+        """The splits of files that are one row each."""
+        later += len(files)
+        for usual in _groups(files, min(self.rows, GROUP_FILES_MAX)):
+            later -= len(usual)
+            yield from _groups(usual, self._size(later))
+
+
+def _groups(files: Sequence[Entry], files_max: int) -> Iterator[list[Entry]]:
+    """About equal groups, of at most `files_max` files and SPLIT_BYTES."""
+    count = math.ceil(len(files) / files_max)
+    for first, last in pairwise(len(files) * at // count for at in range(count + 1)):
         group: list[Entry] = []
         size = 0
-        for file in files:
-            if group and (len(group) * count >= len(files) or size + file.size > SPLIT_BYTES):
+        for file in files[first:last]:
+            if group and size + file.size > SPLIT_BYTES:
                 yield group
                 group, size = [], 0
             group.append(file)

@@ -14,16 +14,18 @@ from msgspec.structs import replace
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
-from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord
+from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import GROUPED, Layout
 from idunno.jobs.datasets.planning import Planner, RunPlan
+from idunno.jobs.datasets.sizing import RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
 from idunno.models.signature import Signature
+from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
 from idunno.worker.datasets.run import Run
 from idunno.worker.datasets.sample import RunSample, sample
@@ -41,7 +43,7 @@ async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample)
     if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument("each file of this input is one row, which has no columns: leave out --keep and --column")
     source, last = run.source(inputs.folder, inputs.kind, signature), await _last_manifest(run, output)
-    model, slots = _model_and_slots(run)
+    model = _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
@@ -63,7 +65,8 @@ async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample)
         removed=last.removed if last else [],
         parts=last.parts if last else [],
     )
-    planner = await offload(lambda: Planner(spec, inputs, manifest, output, slots))
+    capacity = _capacity(run)
+    planner = await offload(lambda: Planner(spec, inputs, manifest, output, capacity))
     layouts = await _layouts(run, source, inputs, planner.to_divide)
     plan = await offload(lambda: planner.plan(layouts))
     note = "; ".join(filter(None, (inputs.note, note)))
@@ -79,22 +82,36 @@ async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample)
     return replace(done, plan=manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
 
 
-def _model_and_slots(run: Run) -> tuple[str, int]:
-    """What names all that decides the outputs, and how many splits can run at once."""
-    machine, pipeline = run.runs.coordinator.machine, run.lease.pipeline
+def _record_of(run: Run, model: str, version: int) -> ModelRecord:
+    if (record := run.runs.coordinator.machine.registry.version(model, version)) is None:
+        raise InvalidArgument(f"model {model} is no longer deployed")
+    return record
 
-    def record_of(model: str, version: int) -> ModelRecord:
-        if (record := machine.registry.version(model, version)) is None:
-            raise InvalidArgument(f"model {model} is no longer deployed")
-        return record
 
-    lead = record_of(run.lease.model, run.lease.model_version)
-    nodes = (machine.roster.find(worker.node) for worker in lead.workers)
-    slots = sum(node.slots for node in nodes if node is not None) or 1
-    if pipeline is None:
-        return f"{digest(lead.files)}@{lead.version}", slots
-    files = [digest(record_of(*key).files) for key in pipeline.versions]
-    return hashlib.sha256(msgspec.json.encode((pipeline.stages, pipeline.steps, files))).hexdigest()[:32], slots
+def _model_name(run: Run) -> str:
+    """The manifest's name for all that decides the outputs."""
+    if (pipeline := run.lease.pipeline) is None:
+        record = _record_of(run, run.lease.model, run.lease.model_version)
+        return f"{digest(record.files)}@{record.version}"
+    files = [digest(_record_of(run, *key).files) for key in pipeline.versions]
+    return hashlib.sha256(msgspec.json.encode((pipeline.stages, pipeline.steps, files))).hexdigest()[:32]
+
+
+def _workers(run: Run) -> list[NodeRecord]:
+    """The nodes that can get the run's splits."""
+    record = _record_of(run, run.lease.model, run.lease.model_version)
+    nodes = (run.runs.coordinator.machine.roster.find(worker.node) for worker in record.workers)
+    return [node for node in nodes if node is not None]
+
+
+def _capacity(run: Run) -> RunCapacity:
+    machine = run.runs.coordinator.machine
+    all_slots = [node.slots for node in machine.roster.nodes() if node.presence == "present"]
+    return RunCapacity(
+        slots=sum(node.slots for node in _workers(run)) or 1,
+        shortest_s=shortest_task_us(len(all_slots), sum(all_slots)) / 1e6,
+        is_shared=any(job.job != run.record.job for job in machine.ledger.unfinished()),
+    )
 
 
 async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | None:

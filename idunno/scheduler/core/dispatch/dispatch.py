@@ -389,6 +389,8 @@ class Dispatch:
         head = pick.head
         lease = Lease(head, pick.task, pick.attempt, worker.node, now_ms, pick.queries)
         self.leases[head.job, pick.task] = worker.leases[head.job, pick.task] = lease
+        if head.is_dataset and pick.task != PLAN:
+            self.queues.defer_charges(head.job)
         self.queues.charge(pick)
         if pick.task == PLAN and not head.is_dataset:
             self._planning[head.client] = self._planning.get(head.client, 0) + 1

@@ -116,6 +116,7 @@ class _Job(msgspec.Struct):
     withheld: bool
     taken: set[int] = msgspec.field(default_factory=set)  # ready, but not queued
     cursor: int = 0  # every queued task below this number is in `requeued`
+    deferred: int = 0  # rows of leased splits that count as not charged yet
     # Queued tasks that were taken before.
     requeued: dict[int, tuple[History, int]] = msgspec.field(default_factory=dict)
     # The tasks of `requeued`, sorted by ended attempts: a task that failed more often waits longer.
@@ -306,6 +307,23 @@ class Queues:
     def charge(self, pick: Pick) -> None:
         self.clock.charge(pick.head.model, pick.queries)
         self._models.setdefault(pick.head.model, _Model()).clients.charge(pick.head.client, pick.queries)
+
+    def defer_charges(self, job: str) -> None:
+        """Shift a dataset job's charges from leased rows to finished ones. Call it for each lease.
+
+        Leased splits are a large part of a short job, and those of a costly model stay unfinished
+        for longer. Charging only at their end would let one job take all slots at a time. So each
+        change in the unfinished rows is spread over the remaining splits, and the commit pays the
+        rest.
+        """
+        known = self._jobs[job]
+        head = known.head
+        change = len(known.taken) * head.task_queries - known.deferred
+        clients = self._models[head.model].clients
+        if any(model != head.model for model in self.clock) or any(client != head.client for client in clients):
+            change //= self._queued(known) + 1
+            self.refund(head, change)
+        known.deferred += change
 
     def refund(self, head: JobHead, queries: int) -> None:
         self.clock.refund(head.model, queries)

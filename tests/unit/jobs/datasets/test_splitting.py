@@ -21,7 +21,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common import record_file
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.tensors.feeds import feeds
-from idunno.jobs.datasets.sizing import RowCost, Sizer
+from idunno.jobs.datasets.sizing import RowCost, RunCapacity, Sizer
 from idunno.jobs.store import Entry
 from idunno.models import options
 from idunno.models.signature import Signature, TensorSpec
@@ -64,8 +64,8 @@ class OneFile:
             )
             spans, rows = [None], []
             if size:
-                spans = Sizer(RowCost(1, 1, 1, 1), 1, 1, size).spans(
-                    await source.layout(self.file, source.piece([self.file], {}))
+                spans = Sizer(RowCost(1, 1, 1, 1), 1, RunCapacity(1), size).spans(
+                    await source.layout(self.file, source.piece([self.file], {})), 0
                 )
             for piece in (source.piece([self.file], {}, span) for span in spans):
                 async with scratch.file() as path:
