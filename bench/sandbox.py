@@ -21,9 +21,10 @@ import numpy as np
 import uvloop
 from job_clusters import cluster_of, run
 
+from idunno.ipc.control import Run
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.hosting.process import ChildFactory
-from idunno.worker.tasks.task import INLINE_BYTES_MAX
+from idunno.worker.tasks.scorers import INLINE_BYTES_MAX
 
 DIGITS = Path(__file__).parents[1] / "examples" / "digits" / "digits.onnx"
 ROUNDS = 7
@@ -44,7 +45,7 @@ async def one_process(factory: ChildFactory, folder: Path) -> dict[str, float]:
     for rows, count in ((1, 1000), (100, 200), (1000, 50), (100_000, 1)):
         for _ in range(count):
             ran = await runner.run(
-                f"{folder}/rows.npy", "npy", 0, rows, f"{folder}/out", timeout_s=60, inline=INLINE_BYTES_MAX
+                Run(f"{folder}/rows.npy", "npy", 0, rows, f"{folder}/out", inline=INLINE_BYTES_MAX), timeout_s=60
             )
             if ran.size > INLINE_BYTES_MAX:
                 (folder / "out").unlink()  # as the agent does

@@ -140,7 +140,6 @@ class Node(AdminParts):
             self._to_stop.add("dashboard", self.dashboard.stop)
         self._to_stop.add("locations", self.locations.stop)
         self._to_stop.add("datasets", self.datasets.stop)
-        self._to_stop.add("directors", self.directors.stop)
         self.secret_keys.start()
         self._to_stop.add("keys of secrets", self.secret_keys.stop)
         await self.notifier.start()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
 from typing import Final
 
 from idunno.base.disk import Buffer
@@ -88,8 +87,6 @@ from idunno.worker.core.cores import cores_of
 from idunno.worker.datasets.inspector import Inspector
 from idunno.worker.datasets.run import Runs
 from idunno.worker.datasets.source import Inspectors
-from idunno.worker.pipelines.stages import Directors
-from idunno.worker.pipelines.tasks import new_task
 from idunno.worker.proofs import Proofs
 
 log = logging.getLogger("idunno.node")
@@ -303,7 +300,7 @@ class Parts:
             code=self.user_code.of_models,
             prepare_replay=replays.prepare,
             secrets=secrets,
-            new_task=self._new_task,
+            runs=self._runs,
         )
 
         def follow_on_call(index: Index, effect: Effect) -> None:
@@ -391,12 +388,10 @@ class Parts:
             external=platform.external,
         )
         inspectors = Inspectors(Inspector(platform.spawn_runner), Inspector(platform.spawn_runner))
-        runs = Runs(
+        self._runs = Runs(
             coordinator=coordinator, stores=self.locations, files=files, inspectors=inspectors, offload=offload, rng=rng
         )
-        self.datasets = DatasetService(runs, self.server)
-        self.directors = Directors(platform.spawn_runner)
-        self._new_task = partial(new_task, runs, self.directors)
+        self.datasets = DatasetService(self._runs, self.server)
         self.schedules = ScheduleService(
             self.me,
             coordinator,

@@ -60,6 +60,8 @@ from idunno.worker.core.idle_models import IdleModels
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskPrefetch
 from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
+from idunno.worker.datasets.inspector import Directors
+from idunno.worker.datasets.run import Runs
 from idunno.worker.demand_sender import DemandSender
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.keeper import Keeper
@@ -72,9 +74,10 @@ from idunno.worker.hosting.unloader import Unloader
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.storage.quick_loads import QuickLoads
-from idunno.worker.tasks.leased_task import Files, LeasedTask, TaskContext
+from idunno.worker.storage.scratch import Scratch
 from idunno.worker.tasks.slots import Slots
-from idunno.worker.tasks.task import RunningTask
+from idunno.worker.tasks.state import Files, TaskContext
+from idunno.worker.tasks.task import Task
 
 log = logging.getLogger("idunno.worker")
 
@@ -162,9 +165,9 @@ class Agent:
         on_call: Callable[[], Container[str]] = frozenset,
         prepare_replay: PrepareReplay | None = None,
         secrets: SecretSource | None = None,
-        new_task: Callable[[Lease, TaskContext, int], LeasedTask] = RunningTask,
+        runs: Runs | None = None,
     ) -> None:
-        self._new_task, self._secrets = new_task, secrets
+        self._secrets = secrets
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self.code, self._mismatched = files, code or ModelCode(), mismatched
@@ -184,10 +187,12 @@ class Agent:
             disk=disk,
             slots=Slots(self._config.slots),
             slot_count=self._config.slots,
-            all_tasks=lambda: self._running.values(),
+            all_tasks=lambda: (work.state for work in self._running.values()),
             stores=asyncio.Semaphore(HELD_PER_SLOT * self._config.slots),
             task_limit_s=self._config.task_limit_s,
-            temporary=TEMPORARY,
+            scratch=Scratch(disk, TEMPORARY),
+            directors=Directors(spawn, self._config.slots),
+            runs=runs,
             host=lambda key: self._hosts.get(key),
             call_with_retries=self.call_with_retries,
             on_computed=self._on_slot_freed,
@@ -200,7 +205,7 @@ class Agent:
         self._file_lists = asyncio.Semaphore(FILE_LISTS_MAX)
         self._reporting = asyncio.Semaphore(REPORTS_MAX)
         self._models_changed, self._spaced_until_s = False, 0.0
-        self._running: dict[tuple[str, int], LeasedTask] = {}
+        self._running: dict[tuple[str, int], Task] = {}
         self._history: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
         self._prefetch = TaskPrefetch(self._config.slots)
         self._reports: dict[tuple[str, int], asyncio.Task[None]] = {}
@@ -218,10 +223,7 @@ class Agent:
     async def start(self) -> None:
         """Raises DiskFailed."""
         await self._cache.open()
-        await self._disk.make_directory(TEMPORARY)
-        for entry in await self._disk.list(TEMPORARY):
-            if entry.name.startswith("out-"):
-                await self._disk.remove(f"{TEMPORARY}/{entry.name}")
+        await self._context.scratch.open()
         await self._quick_loads.open()
         self._unloader.start()
         self._keeper.start()
@@ -250,6 +252,7 @@ class Agent:
             await asyncio.wait(self._closing)
         for host in list(self._hosts.values()):
             await host.close()
+        await self._context.directors.stop()
         await self.loader.close()
         await self._warm_runners.close()
         await self._quick_loads.close()
@@ -342,7 +345,7 @@ class Agent:
 
     def _unfinished_us(self) -> list[int]:
         """The estimated durations of the tasks that still need a slot; 0: unknown."""
-        return [work.cost_us for work in self._running.values() if not work.computed]
+        return [work.state.cost_us for work in self._running.values() if work.state.needs_slot]
 
     def _cost_us(self, lease: Lease) -> int:
         host = self._hosts.get((lease.model, lease.model_version))
@@ -434,12 +437,12 @@ class Agent:
         if not self._prefetch.take(cost_us, self._unfinished_us(), len(others), fetch_bytes=fetch_bytes):
             log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._running)})
             return
-        work = self._new_task(lease, self._context, cost_us)
+        work = Task(lease, self._context, cost_us)
         self._running[key] = work
         work.task = begin(work.run(), f"task {lease.job}/{lease.task}")
         work.task.add_done_callback(lambda task: self._on_task_done(work, task))
 
-    def _on_task_done(self, work: LeasedTask, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, work: Task, task: asyncio.Task[None]) -> None:
         key = (work.held.job, work.held.task)
         if self._running.get(key) is work:
             del self._running[key]
@@ -452,7 +455,7 @@ class Agent:
             self._poll_again.set()  # only the next poll tells the scheduler
         self._on_slot_freed()
 
-    def _drop(self, work: LeasedTask, why: str) -> None:
+    def _drop(self, work: Task, why: str) -> None:
         log.info("task dropped", extra={"job": work.held.job, "task": work.held.task, "why": why})
         del self._running[work.held.job, work.held.task]
         if work.task is not None:
@@ -515,7 +518,7 @@ class Agent:
         """Close the host after the tasks that run on it have ended."""
 
         async def close() -> None:
-            works = [w.task for w in self._running.values() if w.task and host.key in w.models and not w.computed]
+            works = [w.task for w in self._running.values() if w.task and host.key in w.models and w.state.needs_slot]
             if works:
                 await asyncio.wait(works)
             await host.close()

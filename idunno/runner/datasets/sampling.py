@@ -17,6 +17,7 @@ from idunno.formats.outputs import Form
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.ipc.control import Count, FixOutputs, Run, Sample, Sampled
+from idunno.jobs.cost import SAMPLE_ROWS, CostProbe
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models import options, parameters, plans
@@ -36,15 +37,12 @@ from idunno.runner.jobs.tasks import Task, Tasks
 
 ROWS_MAX: Final = 32_768
 """Of each file."""
-FIRST_ROWS: Final = 4
+FIRST_ROWS: Final = SAMPLE_ROWS[0]
 CAUTIOUS_ROWS: Final = 64
-GROWTH: Final = 8
-PROBE_S: Final = 0.04
-"""Probes grow until their rows take this long, and as long as a call's fixed cost."""
-OTHERS_S: Final = 0.2
-"""For the rows of all files but the first."""
-SLOW_S: Final = 2.0
-"""After a probe that takes this long, there is no other."""
+FIRST_FILE_US: Final = 60_000
+"""The time to which the runs on the first file grow."""
+SLOW_ROW_NS: Final = 2_000_000_000
+"""If a row takes this long, no other file is tried."""
 
 
 class _Findings:
@@ -89,7 +87,7 @@ class Sampler:
         self._errors: list[IdunnoError] = []
         self._notes: list[str] = []
         self._plan: Plan | None = None
-        self._row_s = 0.0
+        self._probe = CostProbe()
         self._good: list[SplitReader] = []  # those that fit the types
 
     def run(self) -> Sampled:
@@ -117,7 +115,7 @@ class Sampler:
         )
         types = replace(types, kept=pa.schema(kept).serialize().to_pybytes(), outputs=form, verdict=self._plan.verdict)
         row_bytes = 16 + findings.bytes // max(1, findings.rows)
-        return Sampled(types, max(1, round(self._row_s * 1e9)), row_bytes, "; ".join(filter(None, self._notes)))
+        return Sampled(types, self._probe.row_ns, row_bytes, "; ".join(filter(None, self._notes)))
 
     def _open(self, stack: ExitStack) -> dict[str, SplitReader]:
         readers = {}
@@ -143,7 +141,7 @@ class Sampler:
             if crashes:  # few rows, and other ones each time
                 rows = min(CAUTIOUS_ROWS, -(-reader.count() // 2))
                 reader.rows = reader.rows[:rows] if crashes == 1 else reader.rows[-rows:]
-            if self._findings.form == "null" or self._row_s < SLOW_S:
+            if self._findings.form == "null" or self._probe.row_ns < SLOW_ROW_NS:
                 self._try(path, reader, types)
         if self._plan is not None and len(self._good) > 1 and not spec.per_file and self._model.policy.whole:
             policy = checked_across(self._model, self._policy(self._plan), spec, self._good)
@@ -159,13 +157,12 @@ class Sampler:
             self._tasks.in_thread(lambda: hold_to(reader, types, self._model.signature, spec.schema))
             self._good.append(reader)
             if self._plan is not None and self._findings.form != "null":
-                rows = int(OTHERS_S / len(self._request.copies) / self._row_s)
-                self._probe(path, reader, self._plan, range(reader.count())[: max(1, rows)])
+                self._time_us(path, reader, self._plan, range(next(self._probe.sizes(reader.count()))))
                 return
             count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
             counted = plan_source(self._model, count, reader, self._tasks.in_thread)
             plan = plan_of(self._model, self._policy(plans.decode(counted.plan)), spec, reader)
-            self._row_s = self._measure(path, reader, plan)
+            self._probe = self._measure(path, reader, plan)
             self._plan = plan
             self._notes.append("" if plan.one_call else counted.note)
         except RowsInteract:
@@ -174,33 +171,30 @@ class Sampler:
             kind = InvalidArgument if isinstance(error, InvalidArgument) else ModelFailed
             self._errors.append(kind(f"{reader.piece.files[0][0]}: {error}"))
 
-    def _measure(self, path: str, reader: SplitReader, plan: Plan) -> float:
-        """The seconds for a row. The first probe also pays for warming up."""
-        if plan.one_call:
-            return self._probe(path, reader, plan, range(reader.count())) / reader.count()
-        rows, times_s = range(reader.count())[:FIRST_ROWS], list[float]()
-        while True:
-            is_last = rows.stop == reader.count()
+    def _measure(self, path: str, reader: SplitReader, plan: Plan) -> CostProbe:
+        """Probe the cost of a file's rows, at least until one has an output."""
+        first_sizes = (FIRST_ROWS, 0) if self._request.is_stage else SAMPLE_ROWS  # the application samples again
+        probe, total, end = CostProbe(first_sizes, FIRST_FILE_US), reader.count(), 0
+        for rows in [total] if plan.one_call else probe.sizes(total):
+            end = end + rows if end + rows <= total else rows  # going back decodes a row group again
             try:
-                times_s.append(self._probe(path, reader, plan, rows))
+                took_us = self._time_us(path, reader, plan, range(end - rows, end))
             except ModelFailed:  # the first rows may all be bad
-                if is_last or len(rows) > FIRST_ROWS:
+                if rows == total or rows > FIRST_ROWS:
                     raise
             else:
-                has_shown = times_s[-1] > SLOW_S or times_s[-1] > max(PROBE_S, 2 * min(times_s))
-                if is_last or (has_shown and self._findings.form != "null"):
-                    return times_s[-1] / len(rows)
-            # Going back would decode a row group again, but a short rest measures only the call.
-            first = rows.stop if reader.count() >= GROWTH * len(rows) // 2 + rows.stop else 0
-            rows = range(reader.count())[first : first + GROWTH * len(rows)]
+                if self._findings.form != "null" or rows == total:
+                    probe.record(rows, took_us)
+        return probe
 
-    def _probe(self, path: str, reader: SplitReader, plan: Plan, rows: range) -> float:
+    def _time_us(self, path: str, reader: SplitReader, plan: Plan, rows: range) -> int:
+        """Run the rows, add their results to the findings, and return how long that took."""
         rows = range(reader.count()) if plan.one_call else rows
         run = Run(path, "", rows.start, rows.stop, "", self._rules, inline=1, only_timed=True)
         run = replace(run, options=self._options, plan=plans.encode(plan))
         began_s = time.perf_counter()
         Task(self._tasks, self._model, run, reader, None).run(self._findings)
-        return time.perf_counter() - began_s
+        return round((time.perf_counter() - began_s) * 1e6)
 
 
 def fix_outputs(request: FixOutputs) -> Sampled:

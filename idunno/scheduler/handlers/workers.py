@@ -21,6 +21,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import CommitDatas
 from idunno.coordinator.state_machine.schema.records import versions_of
 from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.coordinator.state_machine.state.job_tasks import TASKS_MAX
+from idunno.jobs.cost import Cost
 from idunno.models import plans
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
@@ -44,7 +45,7 @@ from idunno.scheduler.core.common.messages import (
 )
 from idunno.scheduler.core.dispatch.leases import EndAttempt
 from idunno.scheduler.core.dispatch.queues import PLAN
-from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, Cost, least_queries, spread, task_queries
+from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, least_queries, spread, task_queries
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s

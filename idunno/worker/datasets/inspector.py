@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
+from weakref import WeakValueDictionary
 
 from idunno.base.tasks import Tasks
 from idunno.ipc.control import Inspect, Inspected
@@ -56,3 +57,30 @@ class Inspector:
         if self._runner is not None:
             await self._runner.close()
             self._runner = None
+
+
+class Directors:
+    """The processes that direct a node's tasks: at most one for each task that it holds. The limit
+    of one for each slot is by job, so that a job of slow tasks blocks no other."""
+
+    def __init__(self, spawn: RunnerFactory, slots: int) -> None:
+        self._spawn, self._slots = spawn, slots
+        self._all: list[Inspector] = []
+        self._free: list[Inspector] = []
+        self._turns: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()  # by job
+
+    @asynccontextmanager
+    async def take(self, job: str) -> AsyncIterator[Runner]:
+        async with self._turns.setdefault(job, asyncio.Semaphore(self._slots)):
+            if not self._free:
+                self._all.append(Inspector(self._spawn))
+            director = self._free.pop() if self._free else self._all[-1]
+            try:
+                async with director.process() as runner:
+                    yield runner
+            finally:
+                self._free.append(director)
+
+    async def stop(self) -> None:
+        for director in self._all:
+            await director.stop()

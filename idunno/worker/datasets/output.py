@@ -12,7 +12,7 @@ from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, Permissio
 from idunno.jobs import urls
 from idunno.jobs.datasets.manifest import BYTES_MAX, MAGIC, MANIFEST
 from idunno.jobs.store import ABSENT, SPECIAL, Copy, Entry, Store
-from idunno.worker.datasets.scratch import Scratch
+from idunno.worker.storage.scratch import Scratch
 
 log = logging.getLogger("idunno.worker")
 

@@ -9,7 +9,8 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, NotReady
+from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
+from idunno.base.ids import NodeId
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import splits_file
@@ -17,22 +18,26 @@ from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.jobs.datasets.manifest import Outcomes
 from idunno.jobs.datasets.pieces import Kind, options_of
 from idunno.jobs.datasets.spec import DatasetSpec
-from idunno.jobs.datasets.stored_plan import StoredPlan
+from idunno.jobs.datasets.stored_plan import Split, StoredPlan
 from idunno.jobs.store import Stores
 from idunno.models import options
 from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Lease
+from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.sdfs.core.block_id import Offload
 from idunno.worker.datasets.output import Output
-from idunno.worker.datasets.scratch import Scratch
 from idunno.worker.datasets.source import Inspectors, Source
 from idunno.worker.storage import stored_files
-from idunno.worker.tasks.leased_task import PLAN, JobFailed, TaskContext
+from idunno.worker.storage.scratch import Scratch
 
 CONFIRM_S: Final = 60.0
 """Long enough for an election."""
 PLANS_KEPT: Final = 16
 TASKS_PER_TURN: Final = 2_000
+
+
+class JobFailed(InvalidArgument):
+    """No result of the task's job is valid."""
 
 
 class Runs(msgspec.Struct, kw_only=True):
@@ -46,6 +51,11 @@ class Runs(msgspec.Struct, kw_only=True):
     rng: random.Random
     _plans: dict[str, StoredPlan] = {}  # least recently used first
     _fetching: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
+
+    async def open(self, lease: Lease, node: NodeId, scratch: Scratch, readers: Sequence[Signature | None]) -> Run:
+        """The run of a lease, which may be newer than this node's state machine."""
+        record = wanting(self.coordinator.machine, lease) or await self.confirm(lease)
+        return Run(self, record, lease, node, scratch, readers)
 
     async def confirm(self, lease: Lease) -> JobRecord:
         """The job, as of now. Raises NotReady unless it still wants the task."""
@@ -93,10 +103,16 @@ class Run:
     """A run, as one of its tasks sees it. It has the rights of the job's owner."""
 
     def __init__(
-        self, runs: Runs, record: JobRecord, lease: Lease, context: TaskContext, others: Sequence[Signature] = ()
+        self,
+        runs: Runs,
+        record: JobRecord,
+        lease: Lease,
+        node: NodeId,
+        scratch: Scratch,
+        readers: Sequence[Signature | None],
     ) -> None:
-        """`others`: as in Source. Raises JobFailed."""
-        self._others = others
+        """`readers`: the signatures of the models that read the input. Raises JobFailed."""
+        self.signature, *self._others = readers
         assert record.dataset is not None
         if record.dataset.cluster != runs.coordinator.machine.roster.cluster:
             raise JobFailed(
@@ -105,12 +121,17 @@ class Run:
         self.runs = runs
         self.record, self.dataset = record, record.dataset
         self.lease = lease
-        self.node = context.me
+        self.node = node
         self.spec = msgspec.json.decode(record.dataset.spec, type=DatasetSpec)
         self.options = options.encode(options_of(self.spec))
         self.store = runs.stores.of(record.client)
-        self.scratch = Scratch(context)
+        self.scratch = scratch
         self.output = Output(self.store, self.spec.output, self.scratch, lambda: runs.confirm(lease))
+
+    async def split(self) -> tuple[StoredPlan, Split]:
+        """The run's plan, and the task's split in it."""
+        plan = await self.runs.plan(self.lease.job, self.dataset.plan)
+        return plan, plan.split(self.lease.task)
 
     def source(self, folder: str, kind: Kind, signature: Signature | None) -> Source:
         return Source(

@@ -20,7 +20,7 @@ from idunno.jobs.datasets.pieces import GROUPED, Kind, Layout, Piece, Span, Text
 from idunno.jobs.store import Copy, Entry, Store
 from idunno.models.signature import Signature
 from idunno.worker.datasets.inspector import Inspector
-from idunno.worker.datasets.scratch import Scratch
+from idunno.worker.storage.scratch import Scratch
 
 TAIL_BYTES: Final = 64 * 1024
 """Most footers of Parquet fit."""
@@ -73,7 +73,7 @@ class Source(NamedTuple):
     options: bytes
     scratch: Scratch
     inspectors: Inspectors
-    others: Sequence[Signature] = ()  # of further models that read the same copy
+    others: Sequence[Signature | None] = ()  # of further models that read the same copy
 
     def piece(self, files: Sequence[Entry], partition: dict[str, Value], span: Span | None = None) -> Piece:
         most = media_of(self.signature).bytes_max if self.kind in GROUPED else None

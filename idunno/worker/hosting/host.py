@@ -33,13 +33,13 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
+from idunno.worker.core.recent_cost import RecentCost
 from idunno.worker.hosting.example_check import ExampleCheck
 from idunno.worker.hosting.host_tasks import HostTasks
 from idunno.worker.hosting.loads import Content, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
 from idunno.worker.hosting.process_queue import ProcessQueue
-from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
 from idunno.worker.hosting.restarts import Restarts, SecretSource
 from idunno.worker.hosting.runner import CodeFailed, Runner
@@ -81,7 +81,7 @@ class ModelHost:
         secrets: SecretSource | None = None,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
-        self.cost = QueryCost()
+        self.cost = RecentCost()
         self.displaced_ms = 0  # how long the set-up left no memory for another version of the model
         self.error_is_final = False  # the set-up would fail on every other worker too
         self.error_recurs = False  # it would fail again on this one

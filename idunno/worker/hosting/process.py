@@ -15,7 +15,7 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
@@ -53,7 +53,6 @@ from idunno.ipc.control import (
     Sample,
     Sampled,
     Settle,
-    Skipped,
     Stop,
     Survey,
     Surveyed,
@@ -62,7 +61,6 @@ from idunno.ipc.control import (
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
 from idunno.ipc.spawn import STACK_SIGNAL, ending
-from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import model_toml
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.web import SHUTDOWN_S, WEB
@@ -270,77 +268,26 @@ class ChildRunner:
         self._publish(loaded.signature)
         return loaded
 
-    async def survey(self, path: str, kind: str, *, timeout_s: float, rules: str, options: bytes) -> Surveyed:
-        path = await self._files.share_input(path) if self.alive else path
-        return await self._call(Survey(path, kind, rules, options), Surveyed, "count the rows", timeout_s)
+    async def survey(self, request: Survey, *, timeout_s: float) -> Surveyed:
+        return await self._call(await self._shared(request), Surveyed, "count the rows", timeout_s)
 
-    async def count(
-        self,
-        path: str,
-        kind: str,
-        *,
-        timeout_s: float,
-        rules: str = "",
-        options: bytes = b"",
-        may_plan: bool = False,
-        is_part: bool = False,
-        split: Scoring | None = None,
-    ) -> RowCount:
-        path = await self._files.share_input(path) if self.alive else path
-        counted = await self._call(
-            Count(path, kind, rules, options, may_plan, split, is_part), RowCount, "count the rows", timeout_s
-        )
-        if counted.signature is not None:
-            self._publish(counted.signature)
-        return counted
+    async def count(self, request: Count, *, timeout_s: float) -> RowCount:
+        count = await self._call(await self._shared(request), RowCount, "count the rows", timeout_s)
+        if count.signature is not None:
+            self._publish(count.signature)
+        return count
 
-    async def run(
-        self,
-        path: str,
-        kind: str,
-        first: int,
-        last: int,
-        out_path: str,
-        *,
-        timeout_s: float,
-        rules: str = "",
-        bad: dict[int, str] | None = None,
-        inline: int = 0,
-        more: Sequence[tuple[int, int]] = (),
-        only_timed: bool = False,
-        skipped: Skipped | None = None,
-        options: bytes = b"",
-        plan: bytes = b"",
-        split: Scoring | None = None,
-    ) -> TaskResult:
-        path = await self._files.share_input(path) if self.alive else path
-        request = Run(
-            path,
-            kind,
-            first,
-            last,
-            self._files.output,
-            rules,
-            bad or {},
-            inline,
-            list(more),
-            only_timed,
-            options,
-            plan,
-            split,
-            skipped,
-            self.task_threads,
-        )
-        ran = await self._call(request, TaskResult, "finish a task", timeout_s)
-        if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
-            await self._fail_protocol(f"it reported an output of {ran.size} bytes, but did not write it")
-        if ran.signature is not None:
-            self._publish(ran.signature)
-        return ran
+    async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
+        own = replace(request, out_path=self._files.output, threads=self.task_threads)
+        result = await self._call(await self._shared(own), TaskResult, "finish a task", timeout_s)
+        if len(result.content) < result.size and not await self._files.take_output(request.out_path, result.size):
+            await self._fail_protocol(f"it reported an output of {result.size} bytes, but did not write it")
+        if result.signature is not None:
+            self._publish(result.signature)
+        return result
 
     async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected:
-        path = await self._files.share_input(request.path) if self.alive else request.path
-        return await self._call(replace(request, path=path), Inspected, "read a file's layout", timeout_s)
+        return await self._call(await self._shared(request), Inspected, "read a file's layout", timeout_s)
 
     async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled:
         if isinstance(request, FixOutputs):
@@ -375,6 +322,10 @@ class ChildRunner:
         await self._reap()
 
     # -- inside ------------------------------------------------------------------------------------
+
+    async def _shared(self, request: Survey | Count | Run | Inspect) -> Request:
+        """The request, with the path at which the sandbox can read its input."""
+        return replace(request, path=await self._files.share_input(request.path)) if self.alive else request
 
     def _begin_log(self, version: int, folder: str) -> None:
         """Paths are shortened to those that the model's owner knows."""

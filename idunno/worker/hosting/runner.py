@@ -10,6 +10,7 @@ from idunno.base.errors import ModelFailed
 from idunno.ipc.control import (
     Answered,
     Continue,
+    Count,
     Direct,
     Directed,
     FixOutputs,
@@ -18,13 +19,13 @@ from idunno.ipc.control import (
     Loaded,
     Replayed,
     RowCount,
+    Run,
     Sample,
     Sampled,
-    Skipped,
+    Survey,
     Surveyed,
     TaskResult,
 )
-from idunno.jobs.datasets.pieces import Scoring
 from idunno.models.hosted.devices import Gpu
 from idunno.models.signature import Signature
 
@@ -102,47 +103,16 @@ class Runner(Protocol):
         """Give the process the signature that was decided elsewhere."""
         ...
 
-    async def survey(self, path: str, kind: str, *, timeout_s: float, rules: str, options: bytes) -> Surveyed:
+    async def survey(self, request: Survey, *, timeout_s: float) -> Surveyed:
         """Find the bytes that `count` needs, of an input of which only the ends are there."""
         ...
 
-    async def count(
-        self,
-        path: str,
-        kind: str,
-        *,
-        timeout_s: float,
-        rules: str = "",
-        options: bytes = b"",
-        may_plan: bool = False,
-        is_part: bool = False,
-        split: Scoring | None = None,
-    ) -> RowCount:
+    async def count(self, request: Count, *, timeout_s: float) -> RowCount:
         """Count the rows of the input."""
         ...
 
-    async def run(
-        self,
-        path: str,
-        kind: str,
-        first: int,
-        last: int,
-        out_path: str,
-        *,
-        timeout_s: float,
-        rules: str = "",
-        bad: dict[int, str] | None = None,
-        inline: int = 0,
-        more: Sequence[tuple[int, int]] = (),
-        only_timed: bool = False,
-        skipped: Skipped | None = None,
-        options: bytes = b"",
-        plan: bytes = b"",
-        split: Scoring | None = None,
-    ) -> TaskResult:
-        """Run the model on rows [first, last) and write JSON lines to `out_path`; rows in `bad` get
-        the errors given there. An output of at most `inline` bytes is returned instead. For `more`
-        and `only_timed`, see control.Run."""
+    async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
+        """Run the model on rows of the input, and write or return their outputs."""
         ...
 
     async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected: ...

@@ -12,8 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from idunno.base.errors import ModelFailed
-from idunno.ipc.control import TaskResult
+from idunno.ipc.control import Run, TaskResult
 from idunno.worker.hosting.runner import ModelDied, Runner
 
 PARTS: Final = 16
@@ -41,28 +43,13 @@ class Host(Protocol):
         ...
 
 
-class Run(Protocol):
-    async def __call__(
-        self, runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float
-    ) -> TaskResult: ...
-
-
-async def no_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> TaskResult:
-    """The Run of a process that only counts or samples."""
-    raise AssertionError("that is not searched for poison rows")
-
-
 class Processes:
     """The processes that work for one task, one after another."""
 
-    def __init__(self, host: Host, runner: Runner, run: Run, clock: Callable[[], float], limit_s: float) -> None:
+    def __init__(self, host: Host, runner: Runner, clock: Callable[[], float], limit_s: float) -> None:
         self.runner: Runner | None = runner
-        self._host, self._run, self._clock, self._ends_s, self._limit_s = host, run, clock, clock() + limit_s, limit_s
-
-    def extend(self, seconds: float) -> None:
-        """Allow the task so much more time."""
-        self._ends_s += seconds
-        self._limit_s += seconds
+        self.limit_s = limit_s
+        self._host, self._clock, self._began_s = host, clock, clock()
 
     @property
     def alive(self) -> bool:
@@ -71,7 +58,7 @@ class Processes:
     @property
     def timed_out(self) -> bool:
         """Whether the task has taken too long, or the present process has."""
-        return self._clock() >= self._ends_s or not self.alive
+        return self._clock() >= self._began_s + self.limit_s or not self.alive
 
     async def living(self) -> Runner:
         """The present process, or a new one if that has died."""
@@ -82,33 +69,32 @@ class Processes:
             self.runner = await self._host.renew(dead)
         return self.runner
 
-    async def run(self, first: int, last: int, bad: dict[int, str]) -> TaskResult:
-        """Run rows [first, last); those in `bad` get the errors given there. Raises ModelDied and
-        other ModelFailed, NotReady."""
+    async def run(self, request: Run) -> TaskResult:
+        """Run rows in the time that is left. Raises ModelDied and other ModelFailed, NotReady."""
         runner = await self.living()
-        left_s = self._ends_s - self._clock()
+        left_s = self._began_s + self.limit_s - self._clock()
         if left_s <= 0:
             raise ModelFailed(
-                f"the task was not finished within {self._limit_s:g} s, including the search for poison rows"
+                f"the task was not finished within {self.limit_s:g} s, including the search for poison rows"
             )
-        return await self._run(runner, first, last, bad, left_s)
+        return await runner.run(request, timeout_s=left_s)
 
 
-async def run_task(processes: Processes, first: int, last: int, suspects: Collection[int]) -> TaskResult:
-    """Run the task [first, last). `suspects`: its rows that failed alone on another worker.
+async def run_task(processes: Processes, request: Run, suspects: Collection[int]) -> TaskResult:
+    """Run a task. `suspects`: its rows that failed alone on another worker.
 
     Raises PoisonRows if there are others of that kind, and ModelFailed.
     """
     bad: dict[int, str] = {}
     for row in suspects:
-        if error := await _fails_alone(processes, row):
+        if error := await _fails_alone(processes, replace(request, first=row, last=row + 1)):
             bad[row] = error
     try:
-        ran = await processes.run(first, last, bad)
+        ran = await processes.run(replace(request, bad=bad))
     except ModelDied as death:
         if death.killed:
             raise
-        found = await _search(processes, first, last, bad)
+        found = await _search(processes, replace(request, bad=bad, more=[]))
         if not found:
             raise
         raise PoisonRows({*bad, *found}, next(iter(found.values()))) from death
@@ -118,12 +104,12 @@ async def run_task(processes: Processes, first: int, last: int, suspects: Collec
     return ran
 
 
-async def _fails_alone(processes: Processes, row: int) -> str:
-    """The error with which the row fails alone in a new process; "" if it does not."""
+async def _fails_alone(processes: Processes, request: Run) -> str:
+    """The error with which a request's only row fails in a new process; "" if it does not."""
     while True:
         new = not processes.alive
         try:
-            await processes.run(row, row + 1, {})
+            await processes.run(request)
             return ""
         except ModelDied as death:
             if death.killed:
@@ -136,17 +122,17 @@ async def _fails_alone(processes: Processes, row: int) -> str:
             return str(error)
 
 
-async def _search(processes: Processes, first: int, last: int, bad: dict[int, str]) -> dict[int, str]:
+async def _search(processes: Processes, request: Run) -> dict[int, str]:
     """The rows that kill the process, with their errors, as far as time allows."""
     found: dict[int, str] = {}
-    poison = [(first, last)]
+    poison = [(request.first, request.last)]
     while poison:
         first, last = poison.pop()
         step = -(-(last - first) // PARTS)
         for at in range(first, last, step):
             end = min(at + step, last)
             try:
-                await processes.run(at, end, bad)
+                await processes.run(replace(request, first=at, last=end))
             except ModelDied as death:
                 if death.killed:
                     return found

@@ -1,271 +1,150 @@
-# A task of a job whose input and output are in the store.
-#
-# Rule 1: the report carries an output of at most SMALL_BYTES_MAX. A larger one is stored under an
-#         open put, whose id depends only on the attempt. One command of the scheduler commits the
-#         put together with the task. The leader aborts a put that nobody commits, after a time.
+"""One task, from its lease to its report. It is composed of a source, a scorer and a sink.
+
+Rule 1: a task is fetched, waits for a slot, is computed, stored and reported. It holds a slot
+        and a process only while it is computed.
+Rule 2: a task ends in one of four ways: the scheduler accepts its result; the scheduler accepts
+        the report of its failed attempt; it is dropped (cancelled from outside); or it is given
+        back untouched, because this worker does not hold its model now.
+"""
+
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from functools import cached_property
-from typing import Final
+import logging
+from collections.abc import Awaitable
+from typing import Final, TypeVar
 
-from idunno.base.disk import Buffer
-from idunno.base.errors import NotReady
-from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.schema.names import output_name
-from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
-from idunno.ipc.control import EDGE_BYTES, RowCount, TaskResult
-from idunno.models import options, plans
-from idunno.models.openai import GENERATING
+from msgspec.structs import replace
+
+from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgument, NotFound, NotReady, RowsInteract
+from idunno.base.text import one_line
 from idunno.scheduler.core.common.messages import (
-    PLAN_DONE,
-    TASK_DONE,
+    ATTEMPT_FAILED,
+    AttemptFailed,
+    Held,
     Lease,
-    PlanDone,
-    TaskDone,
 )
-from idunno.scheduler.core.dispatch.task_size import Cost
-from idunno.sdfs.client.file_client import Uploaded, source_of
-from idunno.sdfs.client.upload import Source
-from idunno.worker.core.task_groups import grouped_with
-from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import Runner
-from idunno.worker.storage.cache import Part, Pin
-from idunno.worker.tasks.leased_task import PLAN, LeasedTask, Report, TaskContext
-from idunno.worker.tasks.poison_rows import Run
+from idunno.worker.datasets.run import JobFailed
+from idunno.worker.tasks.poison_rows import PoisonRows
+from idunno.worker.tasks.scorers import OneModel, Scorer
+from idunno.worker.tasks.sinks import DatasetParts, StoredBlocks
+from idunno.worker.tasks.sources import DatasetInput, StoredInput
+from idunno.worker.tasks.stages import Stages
+from idunno.worker.tasks.state import Report, TaskContext, TaskState
 
-STORE_S: Final = 300.0
-"""Timeout for storing an output: long enough to wait out elections and node restarts."""
-INLINE_BYTES_MAX: Final = 96 * 1024
-"""An output up to this size is returned through the pipe, which saves a millisecond; from 250 KB a
-file is faster. The outputs of a full group of tasks fit into one frame."""
-INDEXED_KINDS: Final = ("parquet", "npy")
-"""Their headers or footers say where the rows are, so they can be planned without being fetched."""
-SURVEY_BYTES_MIN: Final = 4 * EDGE_BYTES
-"""The ends of a smaller input are in the same blocks as all the rest."""
+log = logging.getLogger("idunno.worker")
+
+ERROR_CHARACTERS_MAX: Final = 1_000
+"""The length of an attempt's error that the ledger keeps."""
+
+T = TypeVar("T")
 
 
-class RunningTask(LeasedTask):
+class Task:
+    """The work on one lease. Run `run` as an asyncio task, and cancel that to drop the work."""
+
     def __init__(self, lease: Lease, context: TaskContext, cost_us: int) -> None:
-        super().__init__(lease, context, cost_us)
-        self._input_path = ""
-        self._group_result: TaskResult | None = None  # its result, if it ran in another task's group
+        self.lease, self._context = lease, context
+        self.state = TaskState(lease, context, cost_us)
+        self.times = self.state.times
+        self.held = Held(lease.job, lease.task, lease.attempt)
+        self.models = ((lease.model, lease.model_version),) if lease.pipeline is None else lease.pipeline.versions
+        self.task: asyncio.Task[None] | None = None
+        self.given_back = False
+
+    @property
+    def held_with_times(self) -> Held:
+        """`held`, with how long the task has been computing or queued. A dataset's planning and
+        commit have no times, so the scheduler starts no second one beside a long one."""
+        state = self.state
+        if state.phase == "fetching" or not state.needs_slot:
+            return self.held
+        if state.computing_from_s is None:
+            return replace(self.held, queued_ms=int((state.clock() - self.times.ended_s) * 1000))
+        return replace(self.held, computing_ms=max(1, int((state.clock() - state.computing_from_s) * 1000)))
+
+    async def run(self) -> None:
+        """Work until the lease is over. Raises only CancelledError."""
+        try:
+            await self._run()
+        except NotReady as error:
+            log.info("task given back", extra=self._log_fields(error))
+            self.given_back, self.times.error = True, "given back"
+        except IdunnoError as error:
+            log.warning("task report rejected", extra=self._log_fields(error))
+        finally:
+            self.state.step("ended")
+            if self.state.has_file:
+                await self._remove_output()
+
+    async def _run(self) -> None:
+        try:
+            report = await self._attempt()
+        except NotReady:
+            raise
+        except IdunnoError as error:
+            self.state.step("failed")
+            self.times.error = error.code
+            is_local = isinstance(error, (DiskFailed, Exhausted))
+            # Every user may search the logs, and other errors may quote the job's data.
+            message = str(error) if is_local else f"{error.code}: see the job's results"
+            log.warning("attempt failed", extra=self._log_fields(error) | {"error": message})
+            if is_local:
+                self._context.back_off()
+            await self._report_failure(error)
+            return
+        self.state.step("stored")
+        await self._context.call_with_retries(*report)
 
     async def _attempt(self) -> Report:
-        lease, context = self.lease, self._context
-        if (host := self._host()) is None:
-            raise NotReady(f"model {lease.model} version {lease.model_version} is not held here")
-        pin = await self._fetch(host)
-        try:
-            self._input_path = pin.path
-            self._step("fetched")
-            path = context.disk.local_path(pin.path)
-            async with self._slot(host):
-                self._step("slot")
-                outcome = await self._compute(path)
-        finally:
-            pin.release()
-        self._step("computed")
-        context.on_computed()
-        if isinstance(outcome, RowCount):
-            self._step("stored")
-            host = self._host()
-            cost = host.cost.estimate if host is not None else Cost()
-            done = PlanDone(
-                context.me,
-                lease.job,
-                outcome.queries,
-                outcome.rules,
-                outcome.note,
-                *cost,
-                outcome.plan,
-                outcome.whole_rows,
-            )
-            return PLAN_DONE, done, b""
-        stored, body = await self._store(outcome)
-        self._step("stored")
-        return TASK_DONE, stored, body
+        """Do the work. Raises NotReady when the task has to be given back, and any other
+        IdunnoError for a failed attempt."""
+        state, lease, context = self.state, self.lease, self._context
+        scorer: Scorer = OneModel(state) if lease.pipeline is None else Stages(state, lease.pipeline)
+        source: StoredInput | DatasetInput
+        sink: StoredBlocks | DatasetParts
+        if lease.is_dataset:
+            assert context.runs is not None
+            run = await context.runs.open(lease, context.me, context.scratch, scorer.reader_signatures())
+            source, sink = DatasetInput(state, scorer, run), DatasetParts(state, run)
+            if not state.is_plan and lease.task == run.record.queries - 1:
+                return await self._compute(sink.commit())
+        else:
+            source, sink = StoredInput(state, scorer), StoredBlocks(state)
+        if state.is_plan:
+            return await self._compute(source.plan())
+        async with source.fetch() as file:
+            state.step("fetched")
+            result = await self._compute(scorer.score(file))
+        return await sink.write(result)
 
-    @cached_property
-    def _plan(self) -> plans.Plan:
-        """Raises InvalidArgument."""
-        return plans.decode(self.lease.plan)
+    async def _compute(self, work: Awaitable[T]) -> T:
+        outcome = await work
+        self.state.step("computed")
+        return outcome
 
-    @cached_property
-    def _api(self) -> str:
-        """Raises InvalidArgument."""
-        return options.decode(self.lease.options).api
-
-    def _limit_s(self, host: ModelHost) -> float:
-        has_steps = bool(self._api or host.is_stepwise) and self.lease.task != PLAN
-        return self._timeout_s(host, is_one_call=self._plan.one_call, has_steps=has_steps)
-
-    async def _fetch(self, host: ModelHost) -> Pin:
+    async def _report_failure(self, error: IdunnoError) -> None:
         lease = self.lease
-        if lease.task != PLAN:
-            return await self._pin_rows(self._plan, lease.first, lease.last)
-        if lease.input_kind not in INDEXED_KINDS or lease.input_size <= SURVEY_BYTES_MIN:
-            return await self._pin(None)
-        ends = await self._pin([(0, EDGE_BYTES), (lease.input_size - EDGE_BYTES, lease.input_size)])
-        try:
-            return await self._pin(await self._survey(host, self._context.disk.local_path(ends.path)))
-        finally:
-            ends.release()
-
-    async def _survey(self, host: ModelHost, path: str) -> list[tuple[int, int]] | None:
-        """The bytes that planning needs. Only the model's process may parse an input."""
-        lease = self.lease
-        limit_s = self._limit_s(host)
-        async with self._slot(host), self._process(host, self._row_runner(path), limit_s) as (runner, _):
-            surveyed = await runner.survey(
-                path, lease.input_kind, timeout_s=limit_s, rules=lease.rules, options=lease.options
-            )
-        return surveyed.ranges
-
-    async def _pin_rows(self, plan: plans.Plan, first: int, last: int) -> Pin:
-        return await self._pin(None if plan.index is None else plan.index.ranges(first, last))
-
-    async def _pin(self, ranges: Sequence[tuple[int, int]] | None) -> Pin:
-        lease = self.lease
-        name = f"{lease.input_name} version {lease.input_version}"
-        part = Part(f"input.{lease.input_kind}", name, lease.input_size, tuple(lease.input_blocks))
-        return await self._context.cache.pin_input(part, ranges, is_plan=lease.task == PLAN)
-
-    async def _compute(self, path: str) -> TaskResult | RowCount:
-        """Return the child's row count for PLAN, otherwise its result for the task."""
-        lease, host = self.lease, self._held_host()
-        if self._group_result is not None:
-            host.cost.record(self._group_result.timing)
-            return self._group_result
-        limit_s = self._limit_s(host)
-        async with self._process(host, self._row_runner(path), limit_s) as (runner, processes):
-            self._computing_from_s = asyncio.get_running_loop().time()
-            if lease.task != PLAN:
-                return await self._run_rows(host, processes, range(lease.first, lease.last), self._plan)
-            counted = await runner.count(
-                path,
-                lease.input_kind,
-                timeout_s=limit_s,
-                rules=lease.rules,
-                options=lease.options,
-                may_plan=lease.may_plan,
-            )
-            if counted.signature is not None:
-                await host.store_batching(counted.signature, runner)
-            if not counted.whole_rows and self._api not in GENERATING and not host.is_stepwise:
-                await self._time_rows(host, runner, path, counted)
-            return counted
-
-    def _groupable(self) -> list[RunningTask]:
-        """The tasks of the same input that wait for a slot."""
-        return [
-            other
-            for other in self._context.all_tasks()
-            if isinstance(other, RunningTask)
-            and other.state == "queued"
-            and other.model == self.model
-            and other.lease.job == self.lease.job
-            and other._input_path == self._input_path  # a large input has a file for each stretch
-            and other.lease.task != PLAN
-            and not other.lease.poison
-            and other._group_result is None
-        ]
-
-    def take_result(self, ran: TaskResult) -> None:
-        """Accept the result that another task's group computed."""
-        if ran.signature is None and not ran.short and ran.done + ran.errors == self.lease.last - self.lease.first:
-            self._group_result = ran
-
-    async def _time_rows(self, host: ModelHost, runner: Runner, path: str, counted: RowCount) -> None:
-        lease, out, limit_s = self.lease, self._context.disk.local_path(self._out_path), self._limit_s(host)
-
-        async def run(queries: int, *, is_repeat: bool = False) -> Timing:
-            (await self._pin_rows(plans.decode(counted.plan), 0, queries)).release()  # the task's own pin keeps them
-            ran = await runner.run(
-                path,
-                lease.input_kind,
-                0,
-                queries,
-                out,
-                timeout_s=limit_s,
-                rules=counted.rules,
-                only_timed=True,
-                options=lease.options,
-                plan=counted.plan,
-            )
-            if ran.signature is not None:
-                await host.store_batching(ran.signature, runner)
-                if not is_repeat:  # the batch-invariance check has inflated the time
-                    return await run(queries, is_repeat=True)
-            return ran.timing
-
-        await host.cost.measure(run, counted.queries)
-
-    def _row_runner(self, path: str) -> Run:
-        """A function that runs rows of the input at `path` in a process."""
-        lease, out = self.lease, self._context.disk.local_path(self._out_path)
-
-        async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> TaskResult:
-            is_full_task = not bad and (first, last) == (lease.first, lease.last)
-            others = grouped_with(self, self._groupable(), self._context.slot_count) if is_full_task else []
-            ran = await runner.run(
-                path,
-                lease.input_kind,
-                first,
-                last,
-                out,
-                timeout_s=timeout_s,
-                rules=lease.rules,
-                bad=bad,
-                inline=INLINE_BYTES_MAX,
-                more=[(other.lease.first, other.lease.last) for other in others],
-                options=lease.options,
-                plan=lease.plan,
-            )
-            for other, result in zip(others, ran.more, strict=False):
-                other.take_result(result)
-            return ran
-
-        return run
-
-    async def _store(self, ran: TaskResult) -> tuple[TaskDone, bytes]:
-        lease, context = self.lease, self._context
-        put, blocks, body = "", [], ran.content
-        self._has_file = len(body) < ran.size
-        if ran.size > SMALL_BYTES_MAX:
-            async with context.stores:
-                uploaded = await (
-                    self._upload_file(ran.size) if self._has_file else self._upload(source_of(body), ran.size)
-                )
-            put, blocks, body = uploaded.put, list(uploaded.blocks), b""
-        elif self._has_file:
-            body = await context.disk.read_all(self._out_path, bytes_max=SMALL_BYTES_MAX)
-        done = TaskDone(context.me, lease.job, lease.task, put, ran.size, blocks, ran.done, ran.errors, ran.timing)
-        return done, body
-
-    async def _upload_file(self, size: int) -> Uploaded:
-        file = await self._context.disk.open(self._out_path)
-        offset = 0
-
-        async def source(length: int) -> Buffer:
-            nonlocal offset
-            piece = await file.read(offset, length)
-            offset += len(piece)
-            return piece
-
-        try:
-            return await self._upload(source, size)
-        finally:
-            await file.close()
-
-    async def _upload(self, source: Source, size: int) -> Uploaded:
-        lease, context = self.lease, self._context
-        return await context.files.upload(
-            source,
-            output_name(lease.job, lease.task),
-            size=size,
-            timeout_s=STORE_S,
-            system=True,
-            put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{context.me}-{context.boot}",
+        failed = AttemptFailed(
+            self._context.me,
+            lease.job,
+            lease.task,
+            lease.attempt,
+            one_line(str(error), characters_max=ERROR_CHARACTERS_MAX),
+            # No other worker can read such an input either.
+            fatal=isinstance(error, InvalidArgument),
+            poison=error.queries if isinstance(error, PoisonRows) else [],
+            ends_job=isinstance(error, JobFailed | RowsInteract),
         )
+        await self._context.call_with_retries(ATTEMPT_FAILED, failed)
+
+    async def _remove_output(self) -> None:
+        try:
+            await self._context.disk.remove(self.state.out_path)
+        except NotFound:
+            return
+        except IdunnoError as error:
+            log.warning("output of a task not removed", extra=self._log_fields(error))
+
+    def _log_fields(self, error: IdunnoError) -> dict[str, object]:
+        return {"job": self.lease.job, "task": self.lease.task, "attempt": self.lease.attempt, "error": str(error)}

@@ -17,6 +17,7 @@ from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.inputs.common.rows import Array
+from idunno.ipc.control import Count, Run
 from idunno.ipc.inference import BatchResponse, BodyRequest, RowsRequest, decode_response, encode
 from idunno.ipc.packets import INLINE_BYTES, Ended, Packets
 from idunno.models.signature import rules_of
@@ -99,8 +100,8 @@ async def inferred(runner: ChildRunner, folder: Path, name: str, content: bytes)
     """What a job writes for this input."""
     (folder / name).write_bytes(content)
     path, kind = str(folder / name), name.rpartition(".")[2]
-    counted = await runner.count(path, kind, timeout_s=LIMIT_S, rules="2")
-    await runner.run(path, kind, 0, counted.queries, str(folder / "out"), timeout_s=LIMIT_S, rules=counted.rules)
+    counted = await runner.count(Count(path, kind, rules="2"), timeout_s=LIMIT_S)
+    await runner.run(Run(path, kind, 0, counted.queries, str(folder / "out"), rules=counted.rules), timeout_s=LIMIT_S)
     return [json.loads(line)["output"] for line in (folder / "out").read_text().splitlines()]
 
 
@@ -192,7 +193,7 @@ async def test_requests_go_before_the_chunks_of_a_task(tmp_path: Path) -> None:
     async with opened(tmp_path, add_one(tmp_path / "m")) as (runner, asker):
         (tmp_path / "in.npy").write_bytes(npy(np.ones((2_000_000, 2), np.float32)))
         path, out = str(tmp_path / "in.npy"), tmp_path / "out"
-        task = asyncio.create_task(runner.run(path, "npy", 0, 2_000_000, str(out), timeout_s=LIMIT_S))
+        task = asyncio.create_task(runner.run(Run(path, "npy", 0, 2_000_000, str(out)), timeout_s=LIMIT_S))
         await until(lambda: any(one.stat().st_size for one in output_under_way(tmp_path)))
         for _ in range(20):
             _, content = await asker.rows([np.ones((1, 2), np.float32)], [1])
@@ -211,7 +212,7 @@ async def test_requests_are_answered_while_a_large_input_is_counted(tmp_path: Pa
         async with asyncio.timeout(60):
             is_counted_first = True
             while is_counted_first:
-                counting = asyncio.create_task(runner.count(str(path), "csv", timeout_s=LIMIT_S, rules="2"))
+                counting = asyncio.create_task(runner.count(Count(str(path), "csv", rules="2"), timeout_s=LIMIT_S))
                 for _ in range(10):
                     _, content = await asker.rows([np.ones((1, 2), np.float32)], [1])
                     assert values(content) == [[2, 2]]
@@ -233,7 +234,9 @@ async def test_only_tasks_settle_whether_rows_run_together(tmp_path: Path) -> No
         assert values(content) == [[2, 3], [4, 5]]
     (tmp_path / "in.npy").write_bytes(npy(rows))
     rules = rules_of(channel.signature)
-    ran = await runner.run(str(tmp_path / "in.npy"), "npy", 0, 2, str(tmp_path / "out"), timeout_s=LIMIT_S, rules=rules)
+    ran = await runner.run(
+        Run(str(tmp_path / "in.npy"), "npy", 0, 2, str(tmp_path / "out"), rules=rules), timeout_s=LIMIT_S
+    )
     assert ran.signature is not None
     assert ran.signature.batched
     assert channel.signature == ran.signature
@@ -267,12 +270,12 @@ async def test_the_time_of_requests_does_not_count_against_a_task(
     monkeypatch.setattr(process, "STOP_S", 0.1)
     (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
-        await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)  # now it has the input
+        await runner.count(Count(str(tmp_path / "in.jsonl"), "jsonl"), timeout_s=LIMIT_S)  # now it has the input
         loop, activity = asyncio.get_running_loop(), asker.channel.activity
         began = loop.time()
         loop.call_soon(activity.end, 0.5)  # as if requests had taken so long meanwhile
         with pytest.raises(ModelFailed, match=r"did not finish a task within 0\.2 s"):
-            await runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=0.2)
+            await runner.run(Run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out")), timeout_s=0.2)
         assert loop.time() - began >= 0.7
 
 
@@ -280,11 +283,11 @@ async def test_a_task_is_given_back_when_a_request_kills_its_process(tmp_path: P
     async with opened(tmp_path, endless(tmp_path / "m")) as (runner, asker):
         channel = asker.channel
         (tmp_path / "in.jsonl").write_bytes(b"[1, 2]\n")
-        await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)  # now it has the input
+        await runner.count(Count(str(tmp_path / "in.jsonl"), "jsonl"), timeout_s=LIMIT_S)  # now it has the input
         asking = asyncio.create_task(asker.files(b"[1, 2]", kind="json"))
         await until(lambda: channel.activity.request_since() is not None)
         task = asyncio.create_task(
-            runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=LIMIT_S)
+            runner.run(Run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out")), timeout_s=LIMIT_S)
         )
         await asyncio.sleep(0)
         os.kill(runner.pid, signal.SIGSEGV)

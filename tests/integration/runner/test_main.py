@@ -70,10 +70,10 @@ def test_the_digits_are_read_right_in_order_and_by_name(tmp_path: Path) -> None:
     images, out, truth = str(EXAMPLES / "digits.zip"), tmp_path / "out", labels()
 
     async def work(runner: ChildRunner) -> None:
-        assert (await runner.count(images, "zip", timeout_s=LIMIT_S)).queries == 1797
+        assert (await runner.count(Count(images, "zip"), timeout_s=LIMIT_S)).queries == 1797
         parts = []
         for first, last in ((0, 1000), (1000, 1797)):
-            ran = await runner.run(images, "zip", first, last, str(out), timeout_s=LIMIT_S)
+            ran = await runner.run(Run(images, "zip", first, last, str(out)), timeout_s=LIMIT_S)
             assert (ran.done, ran.errors, ran.size) == (last - first, 0, out.stat().st_size)
             assert ran.timing.count == last - first
             assert sum(count for _, count in ran.timing.buckets) == last - first
@@ -92,7 +92,7 @@ def test_garbage_among_images_is_an_error_line_in_its_place(tmp_path: Path) -> N
     archive.write_bytes(zipped({"a.png": png(), "b.png": b"garbage", "c.jpg": png(30, 20)}))
 
     async def work(runner: ChildRunner) -> None:
-        ran = await runner.run(str(archive), "zip", 0, 3, str(out), timeout_s=LIMIT_S)
+        ran = await runner.run(Run(str(archive), "zip", 0, 3, str(out)), timeout_s=LIMIT_S)
         assert (ran.done, ran.errors) == (2, 1)
         assert [line["query"] for line in lines(out)] == ["a.png", "b.png", "c.jpg"]
         assert [sorted(line) for line in lines(out)] == [["output", "query"], ["error", "query"], ["output", "query"]]
@@ -108,8 +108,8 @@ def test_an_input_that_cannot_be_read_is_refused_and_the_child_lives_on(tmp_path
 
     async def work(runner: ChildRunner) -> None:
         with pytest.raises(InvalidArgument, match="not a zip archive"):
-            await runner.count(str(tmp_path / "cut.zip"), "zip", timeout_s=LIMIT_S)
-        assert (await runner.count(str(tmp_path / "good.zip"), "zip", timeout_s=LIMIT_S)).queries == 1
+            await runner.count(Count(str(tmp_path / "cut.zip"), "zip"), timeout_s=LIMIT_S)
+        assert (await runner.count(Count(str(tmp_path / "good.zip"), "zip"), timeout_s=LIMIT_S)).queries == 1
 
     with_child(work, tmp_path, digits(tmp_path))
 
@@ -120,11 +120,11 @@ def test_a_job_that_was_planned_for_a_model_that_read_otherwise_ends_with_that_r
 
     async def work(runner: ChildRunner) -> None:
         path, out = str(tmp_path / "in.npy"), str(tmp_path / "out")
-        counted = await runner.count(path, "npy", timeout_s=LIMIT_S, rules="2")
+        counted = await runner.count(Count(path, "npy", rules="2"), timeout_s=LIMIT_S)
         assert counted.rules.startswith("2:")
-        assert (await runner.run(path, "npy", 0, 2, out, timeout_s=LIMIT_S, rules=counted.rules)).done == 2
+        assert (await runner.run(Run(path, "npy", 0, 2, out, rules=counted.rules), timeout_s=LIMIT_S)).done == 2
         with pytest.raises(InvalidArgument, match="submit the job again"):
-            await runner.run(path, "npy", 0, 2, out, timeout_s=LIMIT_S, rules="2:0123456789ab")
+            await runner.run(Run(path, "npy", 0, 2, out, rules="2:0123456789ab"), timeout_s=LIMIT_S)
 
     with_child(work, tmp_path, add_one(tmp_path / "m"))
 
@@ -194,7 +194,7 @@ def test_nan_and_infinity_become_null(tmp_path: Path) -> None:
     (tmp_path / "in.npy").write_bytes(npy(np.array([[np.nan, 1], [np.inf, -np.inf]], np.float32)))
 
     async def work(runner: ChildRunner) -> None:
-        await runner.run(str(tmp_path / "in.npy"), "npy", 0, 2, str(tmp_path / "out"), timeout_s=LIMIT_S)
+        await runner.run(Run(str(tmp_path / "in.npy"), "npy", 0, 2, str(tmp_path / "out")), timeout_s=LIMIT_S)
         assert (tmp_path / "out").read_bytes() == (
             b'{"query":0,"output":[null,2.0]}\n{"query":1,"output":[null,null]}\n'
         )
@@ -209,10 +209,10 @@ def test_a_model_that_never_returns_is_killed_at_its_limit(tmp_path: Path, monke
 
     async def work(runner: ChildRunner) -> None:
         with pytest.raises(ModelFailed, match=r"model digits did not finish a task within 0\.3 s and was killed"):
-            await runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=0.3)
+            await runner.run(Run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out")), timeout_s=0.3)
         assert not runner.alive
         with pytest.raises(ModelFailed, match=r"died: signal (9|15) "):
-            await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)
+            await runner.count(Count(str(tmp_path / "in.jsonl"), "jsonl"), timeout_s=LIMIT_S)
 
     with_child(work, tmp_path, endless(tmp_path / "m"))
 
@@ -223,7 +223,7 @@ def test_a_child_killed_in_the_middle_of_a_task_says_how_it_died(tmp_path: Path)
 
     async def work(runner: ChildRunner) -> None:
         task: asyncio.Task[TaskResult] = asyncio.create_task(
-            runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=LIMIT_S)
+            runner.run(Run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out")), timeout_s=LIMIT_S)
         )
         await until(lambda: output_under_way(tmp_path))
         os.kill(runner.pid, signal.SIGSEGV)
@@ -241,7 +241,9 @@ def test_a_child_that_does_not_stop_a_task_is_killed(tmp_path: Path, monkeypatch
     async def work(runner: ChildRunner) -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.1):
-                await runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=LIMIT_S)
+                await runner.run(
+                    Run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out")), timeout_s=LIMIT_S
+                )
         assert not runner.alive
 
     with_child(work, tmp_path, endless(tmp_path / "m"))
@@ -255,7 +257,7 @@ def test_a_task_that_is_not_wanted_any_more_ends_and_the_child_lives_on(tmp_path
 
     async def work(runner: ChildRunner) -> None:
         async def run(last: int, timeout_s: float = LIMIT_S) -> TaskResult:
-            return await runner.run(str(wide), "npy", 0, last, str(out), timeout_s=timeout_s)
+            return await runner.run(Run(str(wide), "npy", 0, last, str(out)), timeout_s=timeout_s)
 
         with pytest.raises(ModelFailed, match=r"did not finish a task within 0\.1 s and was stopped"):
             await run(rows, 0.1)
@@ -361,7 +363,7 @@ async def test_a_child_does_not_choose_what_its_refusal_means(tmp_path: Path) ->
     )
     await runner.started()
     with pytest.raises(ModelFailed) as caught:
-        await runner.count(__file__, "zip", timeout_s=LIMIT_S)
+        await runner.count(Count(__file__, "zip"), timeout_s=LIMIT_S)
     assert len(str(caught.value)) <= 1000
     await runner.close()
 

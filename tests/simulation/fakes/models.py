@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,6 +21,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
 from idunno.ipc.control import (
     Continue,
+    Count,
     Direct,
     Directed,
     FixOutputs,
@@ -28,6 +29,7 @@ from idunno.ipc.control import (
     Inspected,
     Loaded,
     RowCount,
+    Run,
     Sample,
     Sampled,
     TaskResult,
@@ -113,35 +115,18 @@ class SimRunner:
     async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Directed:
         raise AssertionError("these models are in no application")
 
-    async def count(
-        self, path: str, kind: str, *, timeout_s: float, rules: str = "", split: Scoring | None = None, **job: object
-    ) -> RowCount:
+    async def count(self, request: Count, *, timeout_s: float) -> RowCount:
         await self._take(0.01, timeout_s)
-        return RowCount(len(await self._lines(path, split)), rules)
+        return RowCount(len(await self._lines(request.path, request.split)), request.rules)
 
-    async def run(
-        self,
-        path: str,
-        kind: str,
-        first: int,
-        last: int,
-        out_path: str,
-        *,
-        timeout_s: float,
-        rules: str = "",
-        bad: dict[int, str] | None = None,
-        inline: int = 0,
-        only_timed: bool = False,
-        more: Sequence[tuple[int, int]] = (),
-        split: Scoring | None = None,
-        **job: object,
-    ) -> TaskResult:
-        lines = (await self._lines(path, split))[first:last]
+    async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
+        first, split = request.first, request.split
+        lines = (await self._lines(request.path, split))[first : request.last]
         if self._cost.refuses:
             self._counts["task refused"] += 1
             raise ModelFailed("Failed to allocate memory for requested buffer of size 3200000000")
         took_s = self._cost.query_s * self._slowdown * len(lines) * (1.0 + self._cost.noise * self._rng.random())
-        if only_timed:  # the tries meet a busy machine, so jobs without a batch size are cut anew
+        if request.only_timed:  # the tries meet a busy machine, so jobs without a batch size are cut anew
             took_s *= 10
         await self._take(took_s, timeout_s)
         if self._cost.crash and self._rng.random() < self._cost.crash:
@@ -153,7 +138,7 @@ class SimRunner:
             encode({**_row_key(number, split), "output": answer_to(line), **self._signature}) + b"\n"
             for number, line in enumerate(lines, first)
         )
-        file = await self._disk.open(self._path(out_path), create=True)
+        file = await self._disk.open(self._path(request.out_path), create=True)
         await file.truncate(0)
         await file.write(0, [out])
         await file.close()

@@ -14,7 +14,8 @@ from __future__ import annotations
 import random
 import sys
 
-from idunno.scheduler.core.dispatch.task_size import Cost, best_queries
+from idunno.jobs.cost import Cost
+from idunno.scheduler.core.dispatch.task_size import best_queries
 from tests.unit.scheduler import asking
 from tests.unit.scheduler.sharing import MB, Model, Sharing, some_models, task_queries
 

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
-from idunno.ipc.control import Loaded, RowCount, Surveyed, TaskResult
+from idunno.ipc.control import Count, Loaded, RowCount, Run, Survey, Surveyed, TaskResult
 from idunno.models.signature import Signature
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.scheduler.core.common.messages import (
@@ -149,30 +149,17 @@ class FakeRunner:
         self.world.settled.append(signature)
         return Loaded("x -> y", signature)
 
-    async def survey(self, path: str, kind: str, **job: object) -> Surveyed:
+    async def survey(self, request: Survey, *, timeout_s: float) -> Surveyed:
         return self.world.surveyed
 
-    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "", **job: object) -> RowCount:
+    async def count(self, request: Count, *, timeout_s: float) -> RowCount:
         if self.world.count_error is not None:
             raise self.world.count_error
-        return RowCount(len(await asyncio.to_thread(Path(path).read_bytes)), rules and "2:digest", plan=self.world.plan)
+        content = await asyncio.to_thread(Path(request.path).read_bytes)
+        return RowCount(len(content), request.rules and "2:digest", plan=self.world.plan)
 
-    async def run(
-        self,
-        path: str,
-        kind: str,
-        first: int,
-        last: int,
-        out_path: str,
-        *,
-        timeout_s: float,
-        rules: str = "",
-        bad: dict[int, str] | None = None,
-        inline: int = 0,
-        only_timed: bool = False,
-        more: Sequence[tuple[int, int]] = (),
-        **job: object,
-    ) -> TaskResult:
+    async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
+        first, last, more = request.first, request.last, request.more
         self.world.running.append((first, last))
         self.timeout_s = timeout_s
         self.world.runners.append(self)
@@ -185,9 +172,9 @@ class FakeRunner:
                 self.world.along.append(len(more))
                 along = [msgspec.structs.replace(ran, content=b"x" * ran.size) for _ in more]
                 return msgspec.structs.replace(ran, content=b"x" * ran.size, more=along)
-            if 4096 < ran.size <= inline:  # smaller ones may come both ways
+            if 4096 < ran.size <= request.inline:  # smaller ones may come both ways
                 return msgspec.structs.replace(ran, content=b"x" * ran.size)
-            await asyncio.to_thread(Path(out_path).write_bytes, b"x" * ran.size)
+            await asyncio.to_thread(Path(request.out_path).write_bytes, b"x" * ran.size)
             return ran
         except BaseException:
             self.alive = False

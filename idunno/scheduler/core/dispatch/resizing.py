@@ -6,7 +6,8 @@ from collections import deque
 from statistics import median_low
 from typing import Final, NamedTuple
 
-from idunno.scheduler.core.dispatch.task_size import AMORTIZED_US_MAX, TASK_US, Capacity, Cost, task_queries
+from idunno.jobs.cost import Cost
+from idunno.scheduler.core.dispatch.task_size import AMORTIZED_US_MAX, TASK_US, Capacity, task_queries
 
 RESULTS_MIN: Final = 3
 """The results before the first cut. Each further cut waits for twice as many."""

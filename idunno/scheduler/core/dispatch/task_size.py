@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
+from idunno.jobs.cost import CALL_QUERIES, Cost
+
 TASK_US: Final = 250_000
 """The target duration of a task. Dispatch (1 ms) then costs 0.4 %, and neither a lost worker nor a
 waiting model loses much."""
@@ -25,8 +27,6 @@ ALONE_CALL_RATIO: Final = 25
 """While no other model waits, TASK_US grows by this many times that overhead, to at most twice."""
 STORED_QUERIES: Final = 1_024
 """The output of more rows takes about 10 ms to store, which is too much for a task of CHEAP_US."""
-CALL_QUERIES: Final = 4_096
-"""The usual limit of rows in one model call (ROWS_MAX in runner/interface/model.py)."""
 QUERIES_UNMEASURED: Final = 32
 """The size before the first measurement: less than half a second for models that take up to 15 ms a
 row, and a start for slower ones."""
@@ -46,19 +46,6 @@ LONG_BYTES_MAX: Final = 64 * 1024**2
 """The largest output for which a task is made longer."""
 TAIL_FACTOR: Final = 3
 """The last tasks of a job are this much shorter, so that all slots end at about the same time."""
-
-
-class Cost(NamedTuple):
-    """The duration of a task: a fixed time per call, plus a time per row."""
-
-    query_us: int = 0  # 0: not measured
-    call_us: int = 0
-
-    @classmethod
-    def of_task(cls, queries: float, took_us: float, call_us: int) -> Cost:
-        """The rows count with at least a fourth of the time. Less could be an error of the
-        measurement, and would make tasks far larger than any that was tried."""
-        return cls(max(1, round(max(took_us - call_us, took_us / 4) / queries)), call_us)
 
 
 def best_queries(cost: Cost, *, is_alone: bool = False) -> int:

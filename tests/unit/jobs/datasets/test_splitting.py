@@ -10,7 +10,6 @@ import os
 import random
 from contextlib import closing
 from itertools import count
-from types import SimpleNamespace
 
 import numpy as np
 import pyarrow as pa
@@ -30,7 +29,7 @@ from idunno.runner.datasets.inspection import inspect
 from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.jobs.sources import read_chunks
 from idunno.worker.datasets import source as sources
-from idunno.worker.datasets.scratch import Scratch
+from idunno.worker.storage.scratch import Scratch
 
 SIGNATURE = Signature("python", (TensorSpec("x", "float64", (None, 2), 0, columns=("a", "b")),), ())
 OPTIONS = options.Options(keep=("id",))
@@ -56,9 +55,7 @@ class OneFile:
     async def rows(self, size=0):
         """Read in splits of this size, or as one."""
         with closing(ThreadOffload(1, "test")) as offload:
-            scratch = Scratch(
-                SimpleNamespace(disk=RealDisk(str(self.folder), offload), temporary=".", file_numbers=count())
-            )
+            scratch = Scratch(RealDisk(str(self.folder), offload), ".")
             source = sources.Source(
                 self, "", self.kind, SIGNATURE, options.encode(OPTIONS), scratch, sources.Inspectors(self, self)
             )

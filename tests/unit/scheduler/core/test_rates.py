@@ -2,9 +2,10 @@ from __future__ import annotations
 
 import pytest
 
+from idunno.jobs.cost import Cost
 from idunno.scheduler.core.common.decisions import ABOUT_MAX, DECISIONS_KEPT, Decisions
 from idunno.scheduler.core.common.rates import BUCKET_MS, LONG_WINDOW_MS, WINDOW_MS, RateWindow
-from idunno.scheduler.core.dispatch.task_size import QUERIES_UNMEASURED, Capacity, Cost, task_queries
+from idunno.scheduler.core.dispatch.task_size import QUERIES_UNMEASURED, Capacity, task_queries
 
 
 def test_the_rate_is_of_the_last_ten_seconds_in_machine_time() -> None:

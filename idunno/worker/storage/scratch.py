@@ -1,15 +1,15 @@
-"""The temporary files of one task."""
+"""The temporary files of a worker's tasks."""
 
 from __future__ import annotations
 
+import itertools
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from idunno.base.disk import File
+from idunno.base.disk import Disk, File
 from idunno.base.errors import IdunnoError
-from idunno.worker.tasks.leased_task import TaskContext
 
 log = logging.getLogger("idunno.worker")
 
@@ -17,15 +17,25 @@ PIECE_BYTES: Final = 1024 * 1024
 
 
 class Scratch:
-    """All methods raise DiskFailed."""
+    """A folder of temporary files. All methods raise DiskFailed."""
 
-    def __init__(self, context: TaskContext) -> None:
-        self.disk = context.disk
-        self._paths = (f"{context.temporary}/out-{number}" for number in context.file_numbers)
+    def __init__(self, disk: Disk, folder: str) -> None:
+        self.disk, self._folder = disk, folder
+        self._numbers = itertools.count()  # job ids are not valid file names
+
+    async def open(self) -> None:
+        """Make the folder, and remove what an earlier process has left."""
+        await self.disk.make_directory(self._folder)
+        for entry in await self.disk.list(self._folder):
+            if entry.name.startswith("out-"):
+                await self.disk.remove(f"{self._folder}/{entry.name}")
+
+    def new_path(self) -> str:
+        return f"{self._folder}/out-{next(self._numbers)}"
 
     @asynccontextmanager
     async def file(self, content: bytes = b"") -> AsyncIterator[str]:
-        path = next(self._paths)
+        path = self.new_path()
         try:
             async with self._opened(path) as file:
                 if content:

@@ -1,0 +1,97 @@
+"""The part of a task that writes its output, and makes the report for the scheduler."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from idunno.base.disk import Buffer
+from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
+from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Receipt
+from idunno.ipc.control import (
+    TaskResult,
+)
+from idunno.scheduler.core.common.messages import (
+    DATASET_TASK_DONE,
+    TASK_DONE,
+    DatasetTaskDone,
+    TaskDone,
+)
+from idunno.sdfs.client.file_client import Uploaded, source_of
+from idunno.sdfs.client.upload import Source
+from idunno.worker.datasets.commit import commit_run
+from idunno.worker.datasets.run import Run
+from idunno.worker.tasks.state import Report, TaskState
+
+STORE_S: Final = 300.0
+"""Timeout for storing an output: long enough to wait out elections and node restarts."""
+
+
+class StoredBlocks:
+    """An output in the store. The report carries one of at most SMALL_BYTES_MAX. A larger one
+    is stored under an open put, whose id depends only on the attempt. The scheduler commits the put
+    together with the task, and the leader aborts a put that nobody commits."""
+
+    def __init__(self, state: TaskState) -> None:
+        self._state = state
+
+    async def write(self, result: TaskResult) -> Report:
+        state, lease, context = self._state, self._state.lease, self._state.context
+        put, blocks, body, size = "", [], result.content, result.size
+        state.has_file = len(body) < size
+        if size > SMALL_BYTES_MAX:
+            async with context.stores:
+                uploaded = await (self._upload_file(size) if state.has_file else self._upload(source_of(body), size))
+            put, blocks, body = uploaded.put, list(uploaded.blocks), b""
+        elif state.has_file:
+            body = await context.disk.read_all(state.out_path, bytes_max=SMALL_BYTES_MAX)
+        done = TaskDone(context.me, lease.job, lease.task, put, size, blocks, result.done, result.errors, result.timing)
+        return TASK_DONE, done, body
+
+    async def _upload_file(self, size: int) -> Uploaded:
+        file = await self._state.context.disk.open(self._state.out_path)
+        offset = 0
+
+        async def source(length: int) -> Buffer:
+            nonlocal offset
+            piece = await file.read(offset, length)
+            offset += len(piece)
+            return piece
+
+        try:
+            return await self._upload(source, size)
+        finally:
+            await file.close()
+
+    async def _upload(self, source: Source, size: int) -> Uploaded:
+        lease, context = self._state.lease, self._state.context
+        return await context.files.upload(
+            source,
+            output_name(lease.job, lease.task),
+            size=size,
+            timeout_s=STORE_S,
+            system=True,
+            put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{context.me}-{context.boot}",
+        )
+
+
+class DatasetParts:
+    """The output folder of a dataset job, which gets a part for each split."""
+
+    def __init__(self, state: TaskState, run: Run) -> None:
+        self._state, self._run = state, run
+
+    async def write(self, result: TaskResult) -> Report:
+        run, path = self._run, self._state.out_path
+        _, split = await run.split()
+        if not result.size:  # JSON Lines without a row
+            await run.scratch.clear(path)
+        version = await run.output.write_part(split.part, path, split.replaces)
+        receipt = Receipt(version, result.done + result.errors, result.errors)
+        done = CompleteSplit(run.lease.job, run.node, run.lease.task, receipt, split.files, split.rows, result.timing)
+        return DATASET_TASK_DONE, DatasetTaskDone(done), b""
+
+    async def commit(self) -> Report:
+        """Check the parts of all splits, and write the manifest."""
+        self._state.compute_without_slot()
+        return DATASET_TASK_DONE, DatasetTaskDone(await commit_run(self._run, self._run.signature)), b""
