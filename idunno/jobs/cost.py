@@ -4,6 +4,7 @@ Rule 1: a library may take 50 ms for a call, however many rows it has. So the pr
         more rows, until they take clearly longer than the call. One size cannot tell the two apart.
 Rule 2: warm-up and a busy machine only ever add time. So each size counts with the fastest run of
         at least as many rows, and a run that would end the probe is repeated if it may be noise.
+        If the two differ, the probe grows until the rows also outweigh that difference.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ class CostProbe:
         self._first_rows, self._second_rows = first_sizes
         self._run_us = run_us
         self._times_us: dict[int, int] = {}  # by the number of rows
+        self._noise_us = 0  # the largest difference between two runs of one size
         self.row_bytes = 0  # of the largest run's output
 
     @property
@@ -80,6 +82,7 @@ class CostProbe:
         """Record a run, which also bounds the times of smaller ones."""
         if rows >= self.rows:
             self.row_bytes = -(-output_bytes // rows)
+            self._noise_us = max(self._noise_us, abs(took_us - self._times_us.get(rows, took_us)))
         self._times_us.setdefault(rows, took_us)
         for size, known_us in self._times_us.items():
             if size <= rows:
@@ -111,7 +114,8 @@ class CostProbe:
             affordable = self.rows * STALL_US // max(1, 2 * self.took_us)
             return max(self._second_rows, 2 * self.rows, min(GROWTH * self.rows, affordable))
         cost, fastest_us = self.cost, min(self._times_us.values())
-        wanted_us = max(self._run_us, 2 * cost.call_us, min(GROWTH * fastest_us, STALL_US))
+        wanted_us = max(self._run_us, 2 * cost.call_us, min(4 * fastest_us, STALL_US))
+        wanted_us = max(wanted_us, min(GROWTH * self._noise_us, PROBE_US_MAX // 2))
         rows = min(GROWTH * self.rows, wanted_us // cost.query_us)
         return rows if rows >= 2 * self.rows else 0
 
@@ -120,9 +124,9 @@ class CostProbe:
         return len(self._times_us) == 2 and STALL_US < self.took_us < 4 * self.cost.call_us
 
     def _may_be_noise(self) -> bool:
-        """Whether the largest run was slower per row than a smaller one, or was short and has a
-        time per row that no other one confirms."""
+        """Whether no smaller run confirms the largest one's time per row, and that run is short,
+        only the second, or far slower per row than a smaller one."""
         ratios = [1000 * us / rows / self.row_ns for rows, us in self._times_us.items() if rows < self.rows]
-        if self.is_slow or any(0.9 < ratio < 1.2 for ratio in ratios):
+        if self.is_slow or any(0.95 < ratio < 1.1 for ratio in ratios):
             return False
-        return self.took_us < STALL_US or any(ratio < 0.5 for ratio in ratios)
+        return self.took_us < STALL_US or len(ratios) == 1 or min(ratios) < 0.5

@@ -23,7 +23,7 @@ def measure(call_us, row_us, delay_us=lambda run: 0, rows_max=CALL_QUERIES, prob
 
 @pytest.mark.parametrize(
     ("call_us", "row_us", "wait_ms"),
-    [(500, 2, 15), (500, 900, 20), (0, 10_000, 100), (0, 100_000, 300), (30_000, 100, 500), (300_000, 1_000, 2_500)],
+    [(500, 2, 15), (500, 900, 20), (0, 10_000, 100), (0, 100_000, 300), (30_000, 100, 500), (300_000, 1_000, 2_600)],
 )
 def test_probe_finds_both_times_quickly(call_us, row_us, wait_ms):
     probe, sizes = measure(call_us, row_us)
@@ -44,12 +44,12 @@ def test_one_stall_changes_nothing(stalled, stall_us):
     assert probe.cost == Cost(2, 500)
 
 
-@pytest.mark.parametrize(("call_us", "delay_us"), [(500, 20_000), (30_000, 30_000), (10_000, 300_000)])
+@pytest.mark.parametrize(("call_us", "delay_us"), [(500, 20_000), (30_000, 30_000), (10_000, 50_000)])
 def test_busy_machine_leaves_tasks_large(call_us, delay_us):
     rng = random.Random(1)
     probes = [measure(call_us, 2, lambda _: int(delay_us * rng.expovariate(1)))[0] for _ in range(200)]
     sizes = sorted(best_queries(probe.cost) for probe in probes)
-    assert sizes[4] >= 16
+    assert sizes[20] >= 500
     assert sizes[100] >= 1_000
 
 

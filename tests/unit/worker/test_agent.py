@@ -28,7 +28,7 @@ from idunno.worker import agent
 from idunno.worker.hosting import host, process_queue
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.hosting.process import ChildFactory
-from idunno.worker.tasks import task
+from idunno.worker.tasks import sources
 from tests.support.worker import EXAMPLES, assigned_models, held_tasks, labels, until
 from tests.unit.worker.support import ME, Processes, world
 
@@ -103,7 +103,9 @@ async def test_a_model_of_a_kind_that_a_worker_does_not_know_is_refused_there_be
 async def test_planning_counts_the_queries(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         w.scheduler.lend(w.lease(-1, content=b"1234567"))
-        await until(lambda: w.scheduler.planned == [PlanDone(ME, "job", 7, query_us=5)])
+        await until(
+            lambda: w.scheduler.planned == [PlanDone(ME, "job", 7, query_us=5, row_bytes=-(-w.processes.size // 7))]
+        )
 
 
 async def test_a_row_of_a_stepwise_model_is_not_run_for_timing_and_may_take_hours(tmp_path: Path) -> None:
@@ -298,8 +300,8 @@ async def test_a_process_that_still_loads_ends_with_the_worker(tmp_path: Path) -
 async def test_planning_fetches_only_the_ends_the_surveyed_bytes_and_the_timed_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cache_bytes: int
 ) -> None:
-    monkeypatch.setattr(task, "EDGE_BYTES", 1)
-    monkeypatch.setattr(task, "SURVEY_BYTES_MIN", 1)
+    monkeypatch.setattr(sources, "EDGE_BYTES", 1)
+    monkeypatch.setattr(sources, "SURVEY_BYTES_MIN", 1)
     processes, mb = Processes(), 1 << 20
     processes.surveyed = Surveyed([(9 * mb, 9 * mb + 1)])
     processes.plan = plans.encode(plans.Plan(index=plans.Index([0, 10**6], [5 * mb, 5 * mb + 1], [])))
