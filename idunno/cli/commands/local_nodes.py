@@ -158,7 +158,9 @@ def up(
 
     path = local_directory(directory)
     folder = None if models is None else model_folder.checked(models, path)
-    response = up_and_down.up(path, nodes, port, http, restart=restart, serve=serve, labels=labels)
+    response = up_and_down.up(
+        path, nodes, port, http, restart=restart, serve=serve, labels=labels, timeout_s=settings().timeout_s
+    )
     if folder is not None:
         response["models"] = model_folder.deploy_folder(path, folder)
     first = next((member["name"] for member in response["members"] if member["http"]), "")

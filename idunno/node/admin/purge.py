@@ -67,7 +67,9 @@ def _files(nodes: list[Path]) -> int | None:
         return await asyncio.gather(*(view_of(node) for node in nodes if find_holder(node) is not None))
 
     counts = [
-        response.status.files for response in run_async(ask()) if isinstance(response, NodeView) and response.members
+        response.status.files
+        for response in run_async(ask())
+        if isinstance(response, NodeView) and response.status.scheduler
     ]
     return max(counts, default=None)
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import time
+from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -23,28 +24,41 @@ from idunno.node.admin.background import last_output
 from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import has_left
 from idunno.node.services.announcements import to_terminal
-from idunno.wire.rpc import Connection, connect_unix
+from idunno.node.system.cores import usable_cores
+from idunno.wire.calls import Method
+from idunno.wire.rpc import connect_unix
 
 READY_TIMEOUT_S: Final = 60.0
+"""The default timeout, for each ten nodes."""
+FIRST_NODES: Final = 7
+"""So many start together: the voters, which need each other for an election."""
 STALLED_S: Final = 2.0
 """After this long without progress, `up` prints what it waits for. A usual start is faster."""
-UPGRADE_S: Final = 10.0
+VIEW_S: Final = 2.0
+CALL_S: Final = 10.0
 POLL_S: Final = 0.1
 ALL_LEFT: Final = "all nodes here have left their cluster: `idunno down --purge` deletes what is left of them"
+
+Q = TypeVar("Q", bound=msgspec.Struct)
+A = TypeVar("A", bound=msgspec.Struct)
 
 
 class NodeView(msgspec.Struct, frozen=True):
     """What a node reports about its cluster."""
 
-    members: list[Member]
+    members: list[Member]  # only the scheduler is asked for them
     status: StatusResponse
 
 
 async def until_ready(
-    nodes: list[Path], processes: dict[Path, subprocess.Popen[bytes]]
+    nodes: list[Path],
+    processes: dict[Path, subprocess.Popen[bytes]],
+    starts: Iterable[tuple[Path, subprocess.Popen[bytes]]] = (),
+    timeout_s: float | None = None,
 ) -> tuple[list[Member], str, str, list[str]]:
     """Wait until every node responds, sees all others active, and knows the same scheduler.
 
+    `starts` starts one more node whenever it is advanced; its processes are added to `processes`.
     Returns the members, the scheduler's name, the cluster's id, and the names of nodes that are no
     longer members. If this `up` started such a node, it is stopped again.
     """
@@ -52,15 +66,18 @@ async def until_ready(
     gone: list[str] = []
     waits_for = told = "the nodes to respond"
     since_s = time.monotonic()
+    if timeout_s is None:
+        timeout_s = READY_TIMEOUT_S * max(1, len(nodes) / 10)
     try:
-        async with asyncio.timeout(READY_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
+            async for count in _start_paced(starts, processes):
+                waits_for = f"the nodes to start: {count} of {len(nodes)} have started"
+                if waits_for != told and time.monotonic() - since_s >= STALLED_S:
+                    told, since_s = waits_for, time.monotonic()
+                    to_terminal(f"started {count} of {len(nodes)} nodes")
             while True:
-                for node, process in processes.items():
-                    if process.poll() is not None and not has_left(node):
-                        raise Unavailable(
-                            f"node {node.name} ended with status {process.returncode}: {last_output(node)}"
-                        )
-                seen = await asyncio.gather(*(view_of(node) for node in nodes))
+                _check_running(processes)
+                seen = [await view_of(node) for node in nodes]  # in turn, since each one asks the scheduler
                 responses = [response for response in seen if isinstance(response, NodeView)]
                 if left := [node for node in nodes if has_left(node)] or _left(ids, responses):
                     for node in left:
@@ -81,13 +98,40 @@ async def until_ready(
                 if not waits_for:
                     first = responses[0].status
                     assert first.scheduler is not None
-                    return responses[0].members, first.scheduler, first.cluster, gone
+                    listed = next((one.members for one in responses if one.members), None)
+                    members = listed or (await ask(nodes[0], MEMBERS, Members())).members
+                    return members, first.scheduler, first.cluster, gone
                 await asyncio.sleep(POLL_S)
     except TimeoutError:
         raise DeadlineExceeded(
-            f"the cluster is not ready after {READY_TIMEOUT_S:.0f} s, still waiting for {waits_for}; "
-            f"see {nodes[0].parent}/n*/logs/"
+            f"the cluster is not ready after {timeout_s:.0f} s, still waiting for {waits_for}; "
+            f"see {nodes[0].parent}/n*/logs/, or allow more time with --timeout"
         ) from None
+
+
+async def _start_paced(
+    starts: Iterable[tuple[Path, subprocess.Popen[bytes]]], processes: dict[Path, subprocess.Popen[bytes]]
+) -> AsyncIterator[int]:
+    """Start one node for each core at a time, and yield how many were started while others wait.
+
+    If all loaded their code at once, those that run would miss their pings and elections.
+    """
+    loading: list[Path] = []
+    for node, process in starts:
+        processes[node] = process
+        loading.append(node)
+        while len(processes) >= FIRST_NODES and len(loading) >= usable_cores():
+            yield len(processes)
+            await asyncio.sleep(POLL_S)
+            _check_running(processes)
+            loading = [one for one in loading if not has_left(one) and isinstance(await view_of(one), IdunnoError)]
+
+
+def _check_running(processes: dict[Path, subprocess.Popen[bytes]]) -> None:
+    """Raises Unavailable for a node that has ended without leaving its cluster."""
+    for node, process in processes.items():
+        if process.poll() is not None and not has_left(node):
+            raise Unavailable(f"node {node.name} ended with status {process.returncode}: {last_output(node)}")
 
 
 async def raise_version(node: Path) -> tuple[int, str]:
@@ -103,15 +147,10 @@ async def raise_version(node: Path) -> tuple[int, str]:
     version = view.status.machine_version
     if version >= STATE_MACHINE_VERSION:
         return version, ""
-    connection: Connection | None = None
     try:
-        connection = await connect_unix(str(node / "node.sock"), timeout_s=1.0)
-        return (await connection.call(UPGRADE, Upgrade(check=False), timeout_s=UPGRADE_S)).version, ""
+        return (await ask(node, UPGRADE, Upgrade(check=False))).version, ""
     except IdunnoError as error:
         return version, str(error)
-    finally:
-        if connection is not None:
-            await connection.close()
 
 
 def _left(ids: dict[Path, NodeId], responses: list[NodeView]) -> list[Path]:
@@ -141,7 +180,7 @@ def _missing(nodes: list[Path], seen: list[NodeView | IdunnoError]) -> str:
         if response.status.recovering:
             return "the scheduler to hear from all nodes"
         schedulers.add(scheduler)
-        active = sum(member.state == "active" for member in response.members)
+        active = response.status.members.get("active", 0)
         if active < len(nodes):
             return f"node {node.name} to see all members: {active} of {len(nodes)} are active there"
     return "" if len(schedulers) == 1 else f"one scheduler: there are {' and '.join(sorted(schedulers))}"
@@ -149,18 +188,19 @@ def _missing(nodes: list[Path], seen: list[NodeView | IdunnoError]) -> str:
 
 async def view_of(node: Path) -> NodeView | IdunnoError:
     """What the node of this directory reports about the cluster, or why it does not respond."""
-    connection: Connection | None = None
     try:
-        connection = await connect_unix(str(node / "node.sock"), timeout_s=1.0)
-        status = await connection.call(STATUS, Status(), timeout_s=2.0)
-        # Without a scheduler the node may not have heard of any other node since its start. Then it
-        # cannot name the members.
-        if status.scheduler is None:
-            return NodeView([], status)
-        members = await connection.call(MEMBERS, Members(), timeout_s=2.0)
-        return NodeView(members.members, status)
+        status = await ask(node, STATUS, Status(), VIEW_S)
+        # To list the members, a node connects to all others. Of a large cluster, only one may.
+        is_scheduler = status.node == status.scheduler
+        return NodeView((await ask(node, MEMBERS, Members(), VIEW_S)).members if is_scheduler else [], status)
     except IdunnoError as error:
         return error
+
+
+async def ask(node: Path, method: Method[Q, A], request: Q, timeout_s: float = CALL_S) -> A:
+    """Call the node of this directory. Raises what the call does."""
+    connection = await connect_unix(str(node / "node.sock"), timeout_s=timeout_s)
+    try:
+        return await connection.call(method, request, timeout_s=timeout_s)
     finally:
-        if connection is not None:
-            await connection.close()
+        await connection.close()

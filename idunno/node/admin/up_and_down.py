@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
+import subprocess
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -22,12 +23,13 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import Conflict, DiskFailed, InvalidArgument
+from idunno.coordinator.api import Member
 from idunno.models.hosted.needs import NO_LABELS, checked_labels
 from idunno.node.admin.background import spawn
 from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.admin.local_ports import HOST, bind_problem, free_addresses, parse_served, ports_of, with_served
 from idunno.node.admin.purge import delete_cluster
-from idunno.node.admin.readiness import ALL_LEFT, NodeView, raise_version, until_ready, view_of
+from idunno.node.admin.readiness import ALL_LEFT, ask, raise_version, until_ready
 from idunno.node.admin.restarter import start_restarter, stop_restarter
 from idunno.node.admin.up_directory import (
     UNFINISHED_FILE,
@@ -50,14 +52,16 @@ from idunno.node.directory.config import (
 )
 from idunno.node.directory.holder import ELSEWHERE, find_holder, signal_holder
 from idunno.node.directory.identity import BOOT_FILE, UP_FILE, check_owner, load_identity, running_pid
+from idunno.node.gateway.addresses import HTTP_ADDRESSES
 from idunno.node.members.recovered_cluster import load_succession
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import replace_file, sync_directory
+from idunno.wire.calls import Empty
 
-NODES_MAX: Final = 64
-"""The most nodes on one machine. Each takes about 60 MB."""
+NODES_MAX: Final = 100
+"""The most nodes on one machine. Each takes about 70 MB."""
 WARM_NODES_MAX: Final = 5
 """With more nodes on one machine, none keeps a process ready for its next model."""
 LATE_S: Final = 5.0
@@ -81,6 +85,7 @@ def up(
     restart: bool = False,
     serve: Sequence[str] = (),
     labels: Sequence[str] = (),
+    timeout_s: float | None = None,
 ) -> dict[str, Any]:
     """Start the cluster of `directory`. If there is none, make one first.
 
@@ -91,8 +96,8 @@ def up(
     neither kind runs. `held_back` is why the state machine version is older. `restart`: nodes that
     die are started again, until `down`. `serve`: addresses of other protocols to add
     (local_ports.py); `served` has all of them, by node. `moved`: by node, its own HTTP address and
-    the one that it took because that was in use. `labels`: as NODE:LABEL. Raises
-    InvalidArgument, Conflict, DeadlineExceeded.
+    the one that it took because that was in use. `labels`: as NODE:LABEL. `timeout_s`: for the
+    nodes to start and agree. Raises InvalidArgument, Conflict, DeadlineExceeded.
     """
     directory = directory.absolute()
     check_no_node(directory, f"`idunno node run --dir {directory}` starts it")
@@ -101,7 +106,7 @@ def up(
     with exclusive(directory):
         restarts = stop_restarter(directory)
         try:
-            response = _up(directory, nodes, port, http, serve, labels)
+            response = _up(directory, nodes, port, http, serve, labels, timeout_s)
             restarts = restarts or restart
         finally:
             if restarts:
@@ -110,7 +115,13 @@ def up(
 
 
 def _up(
-    directory: Path, nodes: int | None, port: int | None, http: int | None, serve: Sequence[str], labels: Sequence[str]
+    directory: Path,
+    nodes: int | None,
+    port: int | None,
+    http: int | None,
+    serve: Sequence[str],
+    labels: Sequence[str],
+    timeout_s: float | None,
 ) -> dict[str, Any]:
     began_s = time.monotonic()
     found = existing_nodes(directory)
@@ -145,11 +156,12 @@ def _up(
     stopped = [node for node in found if find_holder(node) is None]
     for node in stopped:
         _check_port(load_config(node))
-    processes = {node: spawn(node) for node in stopped}
+    processes: dict[Path, subprocess.Popen[bytes]] = {}
+    starts = ((node, spawn(node)) for node in stopped)
     try:
-        members, scheduler, cluster, gone = run_async(until_ready(found, processes))
+        members, scheduler, cluster, gone = run_async(until_ready(found, processes, starts, timeout_s))
         version, held_back = run_async(raise_version(next(node for node in found if node.name not in gone)))
-        moved = {node.name: pair for node in stopped if (pair := run_async(_moved(node)))}
+        members = run_async(_with_addresses(members, stopped))
     except BaseException:
         for process in processes.values():  # do not leave a half-started cluster running
             process.terminate()
@@ -167,7 +179,7 @@ def _up(
         "served": {
             node.name: [str(one) for one in http_addresses(load_config(node).http) if one.protocol] for node in found
         },
-        "moved": moved,
+        "moved": {node.name: pair for node in stopped if (pair := _moved(node, members))},
     }
 
 
@@ -201,10 +213,20 @@ def _with_labels(configs: list[NodeConfig], given: Sequence[str]) -> list[NodeCo
     return [labelled(config, ",".join(by_node[config.name])) if by_node[config.name] else config for config in configs]
 
 
-async def _moved(node: Path) -> dict[str, str]:
+async def _with_addresses(members: list[Member], started: list[Path]) -> list[Member]:
+    """The members, with the HTTP addresses that started nodes have now. Others may remember old
+    ones."""
+    by_name = {member.name: member for member in members}
+    for node in started:
+        if node.name in by_name:
+            own = await ask(node, HTTP_ADDRESSES, Empty())
+            by_name[node.name] = msgspec.structs.replace(by_name[node.name], http=" ".join(own.http), urls=own.urls)
+    return list(by_name.values())
+
+
+def _moved(node: Path, members: list[Member]) -> dict[str, str]:
     """The node's own HTTP address and the one that it has now; {} if they are the same."""
-    config, view = load_config(node), await view_of(node)
-    members = view.members if isinstance(view, NodeView) else []
+    config = load_config(node)
     now = next((member.http.split() for member in members if member.name == config.name), [])
     for own, address in zip((one for one in http_addresses(config.http) if not one.protocol), now, strict=False):
         if own.port != parse_address(address)[1]:

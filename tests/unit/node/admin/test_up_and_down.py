@@ -31,7 +31,7 @@ class Killed(BaseException):
 def up(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Callable[[], dict[str, Any]]:
     """`idunno up --nodes 3` without the processes."""
 
-    async def ready(nodes: list[Path], processes: object) -> tuple[list[object], str, str, list[str]]:
+    async def ready(nodes: list[Path], *_: object) -> tuple[list[object], str, str, list[str]]:
         return [], nodes[0].name, load_identity(nodes[0]).cluster, []
 
     monkeypatch.setattr(up_and_down, "spawn", lambda node: None)
@@ -211,7 +211,8 @@ class Process:
 def looked(me: str, ids: dict[str, NodeId], *, recovering: bool = False) -> readiness.NodeView:
     members = [Member(name, node, "", "active", "worker", 0, "", 1, "") for name, node in ids.items()]
     status = StatusResponse(
-        True, "", "c", me, "n1" if ids else None, 1, [], [], {}, 5, 5, 0, 0, {}, {}, {}, recovering=recovering
+        True, "", "c", me, "n1" if ids else None, 1, [], [], {"active": len(ids)}, 5, 5, 0, 0, {}, {}, {},
+        recovering=recovering,
     )  # fmt: skip
     return readiness.NodeView(members, status)
 
