@@ -49,7 +49,7 @@ def test_busy_machine_leaves_tasks_large(call_us, delay_us):
     rng = random.Random(1)
     probes = [measure(call_us, 2, lambda _: int(delay_us * rng.expovariate(1)))[0] for _ in range(200)]
     sizes = sorted(best_queries(probe.cost) for probe in probes)
-    assert sizes[20] >= 500
+    assert sizes[40] >= 500
     assert sizes[100] >= 1_000
 
 

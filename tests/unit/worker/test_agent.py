@@ -104,7 +104,7 @@ async def test_planning_counts_the_queries(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         w.scheduler.lend(w.lease(-1, content=b"1234567"))
         await until(
-            lambda: w.scheduler.planned == [PlanDone(ME, "job", 7, query_us=5, row_bytes=-(-w.processes.size // 7))]
+            lambda: w.scheduler.planned == [PlanDone(ME, "job", 7, query_us=5, row_bytes=-(-Processes().size // 7))]
         )
 
 
