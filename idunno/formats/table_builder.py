@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -12,6 +13,7 @@ import pyarrow as pa
 
 from idunno.formats import forms, outputs
 from idunno.formats.outputs import Form, Values
+from idunno.models.columns import listed
 
 QUERY: Final = "query"
 PREFIX: Final = "prediction_"
@@ -94,3 +96,15 @@ class TableBuilder:
             return list(outputs.arrays(self.form, values))
         except (OverflowError, pa.ArrowInvalid) as error:
             raise OutputMisfit(f"an integer of the outputs does not fit its column ({error})") from None
+
+
+def case_notes(kept: Sequence[str], keys: Sequence[str] = ()) -> list[str]:
+    """The warnings about the user's own names, of kept columns and of the `keys` of a dataset's
+    folders, that differ only by case."""
+    names = dict.fromkeys([*kept, *keys])
+    counts = Counter(map(str.casefold, names))
+    clashing = [name for name in names if counts[name.casefold()] > 1]
+    if not clashing:
+        return []
+    effect = "a folder's key replaces such a column" if set(clashing) & set(keys) else "Spark and DuckDB confuse them"
+    return [f"the names {listed(clashing)} differ only by case, and {effect}: rename them in the input"]

@@ -18,7 +18,7 @@ import pyarrow as pa
 from idunno.base.errors import Corrupt, InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.formats import arrow_arrays, cells, outputs, writers
-from idunno.formats.table_builder import QUERY, TableBuilder
+from idunno.formats.table_builder import QUERY, TableBuilder, case_notes
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.columns import listed
@@ -154,19 +154,20 @@ class ResultTable:
         return builder.schema, self.batches_from(0, builder)
 
     def finish(self) -> None:
-        """No more blocks follow. Raises InvalidArgument."""
+        """Store the last blocks, and check the kept columns. Raises InvalidArgument."""
         self._store(self._joiner.flush())
         if (unknown := [name for name in self._keep if name not in self._kept]) and self.has_outputs:
             raise InvalidArgument(
                 f"the job has kept {listed(list(self._kept)) or 'no columns'}, not {listed(unknown)}: "
                 "name them in `idunno infer --keep`"
             )
-        note = (
-            f"{self.rows_without_kept:,} rows have no values in the kept columns, because their tasks failed or "
-            "never ran; all rows are in the input's order"
-        )
-        if self.wants_kept and self.rows_without_kept and note not in self.notes:
-            self.notes.append(note)
+        notes = case_notes(self.kept)
+        if self.wants_kept and self.rows_without_kept:
+            notes.append(
+                f"{self.rows_without_kept:,} rows have no values in the kept columns, because their tasks failed or "
+                "never ran; all rows are in the input's order"
+            )
+        self.notes += [note for note in notes if note not in self.notes]
 
     def builder(self, *, typed: bool) -> TableBuilder:
         """The builder whose columns hold all blocks so far."""

@@ -14,6 +14,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, RowsIn
 from idunno.formats import forms, outputs
 from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form
+from idunno.formats.table_builder import case_notes
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.ipc.control import Count, FixOutputs, Run, Sample, Sampled
@@ -108,6 +109,7 @@ class Sampler:
                 "known: batch = true in model.toml is faster"
             )
         kept = [one if one.name in findings.with_nanoseconds else _for_spark(one) for one in schema_of(types.kept)]
+        self._notes += case_notes([one.name for one in kept], list(self._request.copies[0][1].partition))
         form = (
             None
             if self._request.is_stage

@@ -115,6 +115,28 @@ def test_ids_of_a_csv_file_are_numbers_in_a_job_and_text_in_a_dataset(paths):
     assert pq.read_table(output)["id"].to_pylist() == ["1", "2"]
 
 
+@pytest.mark.parametrize("target", ["clashes", "staged-clashes"])
+def test_a_folders_key_keeps_its_name_beside_outputs_and_kept_columns(paths, deployed, target):
+    source, output = paths.folder / f"keys-{target}", paths.folder / f"scored-keys-{target}"
+    (source / "query=1/label=2").mkdir(parents=True)
+    deployed("clashes").keyed_rows.to_parquet(source / "query=1/label=2/rows.parquet")
+    job = paths.client.infer(target, f"file://{source}/", output=f"file://{output}/", keep=KEPT)
+    assert KEPT in job.wait().note, "the user learns that the key replaces it"
+    names = pq.read_table(output).column_names
+    assert {"query", "label", "prediction_QUERY"} <= set(names)
+    assert len(set(map(str.casefold, names))) == len(names)
+
+
+@pytest.mark.parametrize("path", ["request", "job", "dataset"])
+def test_an_identity_stage_after_the_model_changes_nothing(paths, deployed, path):
+    case = deployed("clashes")
+    paths.client.set_application("followed", ["clashes", "identity"])
+    (direct, _), (followed, errors) = (getattr(paths, path)(case, target) for target in ("clashes", "followed"))
+    compared = [name for name in direct.column_names if name != "error"]
+    assert followed.select(compared) == direct.select(compared)
+    assert tuple(errors) == case.bad_rows
+
+
 TEXT_PARTS = {
     ("numbers", "csv"): """\
 file,row,twice,is_positive,half,previous,model_version,error

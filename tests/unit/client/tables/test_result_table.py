@@ -139,6 +139,13 @@ def test_kept_columns_keep_their_types_in_every_format():
         arrow(block, keep=["name"])
 
 
+def test_names_that_differ_only_by_case_get_a_prefix_unless_kept():
+    columns = kept(Label=[1, 2], ERROR=[3, 4], id=[5, 6], ID=[7, 8])
+    file, (note,) = written("csv", of_json({"label": "a"}, count=2, errors={1: "bad"}, kept=columns))
+    assert file.read() == b"Label,ERROR,id,ID,prediction_label,prediction_error\n1,3,5,7,a,\n2,4,6,8,,bad\n"
+    assert [name in note for name in ("id", "ID", "Label")] == [True, True, False]
+
+
 def test_a_column_with_another_type_in_each_block_loses_nothing():
     assert arrow(keeping(c=[None]), keeping(c=[1]), keeping(c=[2.5]))["c"].to_pylist() == [None, 1.0, 2.5]
     assert arrow(keeping(c=[1]), keeping(c=["a"]), keeping(d=[True]))["c"].to_pylist() == ["1", "a", None]
