@@ -63,7 +63,7 @@ def stoppable(file: IO[bytes]) -> IO[bytes]:
 class BatchWriter(Protocol):
     """Its methods raise InvalidArgument and OSError. Call `close` in any case."""
 
-    def write(self, batch: Any) -> None: ...
+    def write(self, batch: pa.RecordBatch) -> None: ...
 
     def finish(self) -> list[str]:
         """Complete the file. Returns notes for the user."""
@@ -74,14 +74,14 @@ class BatchWriter(Protocol):
         ...
 
 
-def batch_writer(file: IO[bytes], format: str, schema: Any, escape_formulas: bool) -> BatchWriter:
+def batch_writer(file: IO[bytes], format: str, schema: pa.Schema, escape_formulas: bool) -> BatchWriter:
     """`format` is csv or parquet."""
     return (
         _ParquetWriter(file, schema, GROUP_ROWS) if format == "parquet" else _CsvWriter(file, schema, escape_formulas)
     )
 
 
-def write_all(writer: BatchWriter, batches: Iterable[Any]) -> list[str]:
+def write_all(writer: BatchWriter, batches: Iterable[pa.RecordBatch]) -> list[str]:
     """Returns notes for the user."""
     with closing(writer):
         for batch in batches:
@@ -90,11 +90,11 @@ def write_all(writer: BatchWriter, batches: Iterable[Any]) -> list[str]:
 
 
 class _CsvWriter:
-    def __init__(self, file: IO[bytes], schema: Any, escape_formulas: bool) -> None:
+    def __init__(self, file: IO[bytes], schema: pa.Schema, escape_formulas: bool) -> None:
         self._file, self._escape_formulas, self._escaped = stoppable(file), escape_formulas, 0
         self.write(pa.record_batch([arrow_arrays.of_strings([name]) for name in schema.names], names=schema.names))
 
-    def write(self, batch: Any) -> None:
+    def write(self, batch: pa.RecordBatch) -> None:
         self._escaped += _write_rows(self._file, batch, self._escape_formulas)
 
     def finish(self) -> list[str]:
@@ -108,7 +108,7 @@ class _CsvWriter:
         pass
 
 
-def _write_rows(file: IO[bytes], batch: Any, escape_formulas: bool) -> int:
+def _write_rows(file: IO[bytes], batch: pa.RecordBatch, escape_formulas: bool) -> int:
     """Returns how many cells were escaped."""
     import pyarrow.csv
 
@@ -128,7 +128,7 @@ def _write_rows(file: IO[bytes], batch: Any, escape_formulas: bool) -> int:
     return escaped
 
 
-def _escaped(text: Any) -> tuple[Any, int]:
+def _escaped(text: pa.Array) -> tuple[pa.Array, int]:
     if _is_harmless(text):
         return text, 0
     import pyarrow.compute as pc
@@ -137,7 +137,7 @@ def _escaped(text: Any) -> tuple[Any, int]:
     return pc.if_else(runs, pc.utf8_replace_slice(text, 0, 0, "'"), text), runs.true_count
 
 
-def _is_harmless(text: Any) -> bool:
+def _is_harmless(text: pa.Array) -> bool:
     """Whether all cells are numbers, or begin with a letter or digit. Faster than the patterns."""
     _, offsets, data = text.buffers()
     if data is None or not data.size:
@@ -153,7 +153,7 @@ def _is_harmless(text: Any) -> bool:
     return True
 
 
-def parquet_writer(file: IO[bytes], schema: Any) -> Any:
+def parquet_writer(file: IO[bytes], schema: pa.Schema) -> Any:
     import pyarrow.parquet
 
     # Searching numbers for repetitions would take most of the time.
@@ -164,14 +164,14 @@ def parquet_writer(file: IO[bytes], schema: Any) -> Any:
 
 
 class _ParquetWriter:
-    def __init__(self, file: IO[bytes], schema: Any, group_rows: float) -> None:
+    def __init__(self, file: IO[bytes], schema: pa.Schema, group_rows: float) -> None:
         self._file, self._group_rows = _Stoppable(file), group_rows
-        self._group: list[Any] = []
+        self._group: list[pa.RecordBatch] = []
         self._bytes = self._rows = 0  # of the group
         with _unsupported_columns():
             self._writer = parquet_writer(cast(IO[bytes], self._file), schema)
 
-    def write(self, batch: Any) -> None:
+    def write(self, batch: pa.RecordBatch) -> None:
         self._group.append(batch)
         self._bytes += batch.nbytes
         self._rows += len(batch)
@@ -203,12 +203,12 @@ def _unsupported_columns() -> Iterator[None]:
         raise InvalidArgument(f"a column cannot be written as Parquet: {error}; use CSV") from error
 
 
-def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> None:
+def write_parquet(file: IO[bytes], schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:
     """Raises InvalidArgument."""
     write_all(_ParquetWriter(file, schema, math.inf), batches)
 
 
-def in_groups(batches: Iterable[Any]) -> Iterator[list[Any]]:
+def in_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[list[pa.RecordBatch]]:
     """Each of about GROUP_BYTES."""
     group, size = [], 0
     for batch in batches:
@@ -221,7 +221,7 @@ def in_groups(batches: Iterable[Any]) -> Iterator[list[Any]]:
         yield group
 
 
-def write_xlsx(file: IO[bytes], schema: Any, batches: Iterable[Any], rows: int) -> None:
+def write_xlsx(file: IO[bytes], schema: pa.Schema, batches: Iterable[pa.RecordBatch], rows: int) -> None:
     """Raises TooLarge."""
     import xlsxwriter
     import xlsxwriter.exceptions
@@ -259,7 +259,7 @@ def write_xlsx(file: IO[bytes], schema: Any, batches: Iterable[Any], rows: int) 
                 raise
 
 
-def _sheet_values(column: Any) -> list[Any]:
+def _sheet_values(column: pa.Array) -> list[Any]:
     if pa.types.is_dictionary(column.type):
         column = column.dictionary_decode()
     kind = column.type
