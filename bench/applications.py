@@ -6,20 +6,33 @@ weights   the shares of three variants in 10,000 requests
 pipeline  three small models in a row, beside the sum of their times alone
 shadow    a model beside a shadow that needs 50 ms and answers otherwise, and beside none
 bound     a bound of 20 ms, where every tenth request needs 50 ms
+
+    python bench/applications.py jobs [ROWS ...]
+    python bench/applications.py requests
+
+The CPU time of chains and ensembles of table models, against the sum of their members' alone. It
+is that of the node and its processes, in the median of three rounds after one to warm up.
 """
 
 from __future__ import annotations
 
 import json
+import os
+import pickle
+import re
 import socket
 import statistics
 import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
+import idunno
 from tests.cluster.harness import Cluster
 
 MODELS = {
@@ -36,6 +49,17 @@ APPLICATIONS = {
     "bound": ["slow", "--latency-ms", "20", "--default", "0"],
 }
 ROW, SLOW_ROW = [1.5] * 16, [-1.5] * 16
+RATIOS = """import pandas as pd
+def predict(batch: pd.DataFrame):
+    return batch.div(batch["x0"].abs() + 1, axis=0).astype("{}")
+"""
+OF_TABLES = (
+    "ratios boost",
+    "narrow linear",
+    "vote:boost,forest,linear",
+    "mean:boost,forest,linear",
+    "mean:trees,ridge",
+)
 
 
 class Client:
@@ -43,7 +67,7 @@ class Client:
         host, port = address.rsplit(":", 1)
         self._socket = socket.create_connection((host, int(port)))
 
-    def ask(self, name: str, row: list[float]) -> tuple[float, dict]:
+    def ask(self, name: str, row: object) -> tuple[float, dict]:
         """Milliseconds, and the answer."""
         body = json.dumps(row)
         request = (
@@ -93,7 +117,87 @@ def measure(client: Client) -> None:
     print(f"bound: p99 {times(asked)[1]:.2f} ms, worst {worst:.2f}; {defaults} defaults in {len(asked)}")
 
 
+def table(rows: int):
+    import numpy as np
+    import pandas as pd
+
+    return pd.DataFrame(np.random.default_rng(0).normal(size=(rows, 8))).add_prefix("x")
+
+
+def deploy_table_models(client: idunno.Cluster, folder: Path) -> None:
+    from lightgbm import LGBMClassifier
+    from sklearn.ensemble import RandomForestClassifier
+    from sklearn.linear_model import LogisticRegression, Ridge
+    from xgboost import XGBRegressor
+
+    rows = table(2_000)
+    amount = rows.x0 * rows.x1 + rows.x2
+    label = (amount > 0).map({True: "yes", False: "no"})
+    estimators = {
+        "boost": LGBMClassifier(verbose=-1, n_jobs=1).fit(rows, label),
+        "forest": RandomForestClassifier(max_depth=8, random_state=0).fit(rows, label),
+        "linear": LogisticRegression().fit(rows, label),
+        "trees": XGBRegressor(n_jobs=1).fit(rows, amount),
+        "ridge": Ridge().fit(rows, amount),
+    }
+    files = {f"{name}.pkl": pickle.dumps(model) for name, model in estimators.items()}
+    files |= {"ratios.py": RATIOS.format("float64").encode(), "narrow.py": RATIOS.format("float32").encode()}
+    for name, content in files.items():
+        (folder / name).write_bytes(content)
+        client.deploy(Path(name).stem, folder / name)
+    for number, stages in enumerate(OF_TABLES):
+        client.set_application(f"app{number}", stages.split())
+
+
+def cpu_s(pid: int) -> float:
+    """The CPU time of a process and its descendants."""
+    total = 0.0
+    for thread in Path(f"/proc/{pid}/task").glob("*"):
+        with suppress(OSError):  # it has ended
+            total += sum(map(cpu_s, map(int, (thread / "children").read_text().split())))
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return total + sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+
+
+def against_members(pid: int, what: str, work: Callable[[str], object]) -> None:
+    """Print what the work costs for each application, and for its members."""
+    members = {f"app{number}": re.split("[ ,]", stages.split(":")[-1]) for number, stages in enumerate(OF_TABLES)}
+    rounds: dict[str, list[float]] = {name: [] for app, names in members.items() for name in (*names, app)}
+    for _ in range(4):
+        for name, times_s in rounds.items():
+            before_s = cpu_s(pid)
+            work(name)
+            times_s.append(cpu_s(pid) - before_s)
+    took_s = {name: statistics.median(times_s[1:]) for name, times_s in rounds.items()}
+    for stages, (app, names) in zip(OF_TABLES, members.items(), strict=True):
+        alone_s = sum(took_s[name] for name in names)
+        print(f"{what}, {stages}: {took_s[app]:.2f} s, members {alone_s:.2f} s, ratio {took_s[app] / alone_s:.2f}")
+
+
+def measure_costs(client: idunno.Cluster, pid: int, http: str, folder: Path, sizes: list[int]) -> None:
+    """Jobs of these sizes, or without any, requests of one row."""
+    for rows in sizes:
+        table(rows).to_parquet(folder / "rows.parquet")
+        client.put(folder / "rows.parquet", "rows.parquet")
+        against_members(
+            pid, f"{rows:,} rows", lambda name: client.infer(name, "sdfs:rows.parquet", columnar=True).wait()
+        )
+    if not sizes:
+        ask = partial(Client(http).ask, row=table(1).to_dict("records"))
+        against_members(pid, "500 requests", lambda name: [ask(name) for _ in range(500)])
+
+
+def costs(what: str, *rows: str) -> None:
+    sizes = {"jobs": list(map(int, rows)) or [200_000, 1_000_000], "requests": []}[what]
+    with tempfile.TemporaryDirectory() as folder, Cluster(1) as cluster, idunno.connect(cluster.directory) as client:
+        deploy_table_models(client, Path(folder))
+        measure_costs(client, cluster.pid("n1"), cluster.members()[0]["http"], Path(folder), sizes)
+
+
 def main() -> None:
+    if sys.argv[1:]:
+        costs(*sys.argv[1:])
+        return
     with tempfile.TemporaryDirectory() as folder, Cluster(1) as cluster:
         for name, source in MODELS.items():
             (path := Path(folder) / f"{name}.py").write_text(source)

@@ -1,13 +1,14 @@
 """Combines the outputs of several models for the same rows, as scikit-learn's VotingClassifier and
 VotingRegressor do.
 
-Rule 1: no member is left out. If one has no value, which is null in JSON, the result has none.
+Rule 1: no member is left out. If one has no value, the result has none, and likewise for NaN.
 Rule 2: floats are added one by one in the members' order, as in NumPy, since rounding decides ties.
 Rule 3: a row's result depends on no other row, so that requests and jobs agree.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from operator import mul
 from typing import Any, Final, NamedTuple
@@ -15,6 +16,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from idunno.base.errors import ModelFailed
+from idunno.formats.typed_cells import to_json
+from idunno.formats.values import Values, as_list
 from idunno.models.columns import listed
 from idunno.models.parameters import CONTRIBUTION_KINDS
 from idunno.models.signature import Signature
@@ -42,23 +45,26 @@ class Member(NamedTuple):
         return cls(name, weight, signature.labels or signature.classes, signature.kind in CONTRIBUTION_KINDS)
 
 
-def combine(mode: str, members: Sequence[Member], outputs: Sequence[Sequence[bytes]], part: str = "") -> list[bytes]:
-    """The JSON of each row's result. `outputs`: for each member, the JSON of each row. `part`: the
-    only field that is wanted. Raises ModelFailed."""
-    if len(set(map(len, outputs))) > 1:
-        counts = ", ".join(f"{member.name} {len(rows)}" for member, rows in zip(members, outputs, strict=True))
-        raise ModelFailed(f"its models read different numbers of rows: {counts}")
+def combine(mode: str, members: Sequence[Member], outputs: Sequence[Values], part: str = "") -> list[Any]:
+    """Each row's result. `outputs`: those of each member. `part`: the only field that is wanted.
+    Raises ModelFailed."""
     ensemble = _Ensemble(members, part)
     of_row = ensemble.vote if mode == "vote" else ensemble.mean
     try:
-        rows = zip(*(map(msgspec.json.decode, rows) for rows in outputs), strict=True)
-        return [msgspec.json.encode(None if None in row else of_row(row)) for row in rows]
+        rows = zip(*(map(to_json, as_list(output)) for output in outputs), strict=True)
+        return [None if None in row else of_row(row) for row in rows]
     except (msgspec.MsgspecError, RecursionError, OverflowError) as error:
         raise ModelFailed(f"the outputs of its models cannot be combined: {error}") from None
 
 
+def classes_of(members: Sequence[Member], labels: Sequence[Any]) -> list[dict[Any, int]]:
+    """The position of each class in each member's probabilities. `labels`: one of each member."""
+    declared = tuple(tuple(member.classes) for member in members)
+    return _Ensemble(members, "").classes(list(map(_label, members, labels)), declared)
+
+
 class _Ensemble:
-    """Each method takes one value of each member."""
+    """The rules for one row. Each method takes one value of each member."""
 
     def __init__(self, members: Sequence[Member], part: str) -> None:
         self._members, self._part = members, part
@@ -79,7 +85,7 @@ class _Ensemble:
     def _winner(self, labels: Sequence[Any]) -> Any:
         # The classes of a signature do not describe the other fields of an output.
         is_class = not self._part or self._part in CLASSIFIERS
-        known = next(filter(None, self._classes(labels, self._declared if is_class else ())), None)
+        known = next(filter(None, self.classes(labels, self._declared if is_class else ())), None)
         votes: dict[Any, float] = {}
         for member, label in zip(self._members, labels, strict=True):
             if known is not None and label not in known:
@@ -93,11 +99,11 @@ class _Ensemble:
         return spelled if spelled == winner else winner
 
     def mean(self, outputs: Sequence[Any]) -> Any:
-        fields = list(map(_classifier_fields, outputs))
+        fields = list(map(classifier_fields, outputs))
         if any(fields) and not all(fields):
             first = next(output for output, field in zip(outputs, fields, strict=True) if field)
             outputs = [_like(first, *own) for own in zip(outputs, self._declared, strict=True)]
-            fields = list(map(_classifier_fields, outputs))
+            fields = list(map(classifier_fields, outputs))
         if all(fields) and self._part in ("", *fields[0]):
             result = dict(zip(fields[0], self._soft_vote(outputs, fields), strict=True))
             return result[self._part] if self._part else result
@@ -124,7 +130,7 @@ class _Ensemble:
             scores.append(list(probabilities.values()) if type(probabilities) is dict else probabilities)
         if None in labels or None in scores:
             return None, None
-        classes, aligned = self._classes(labels, tuple(names)), []
+        classes, aligned = self.classes(labels, tuple(names)), []
         for member, label, places, values in zip(self._members, labels, classes, scores, strict=True):
             if label not in places or type(values) is not list or len(values) != len(places):
                 raise ModelFailed(
@@ -133,11 +139,11 @@ class _Ensemble:
                 )
             aligned.append(values if places == classes[0] else [values[places[one]] for one in classes[0]])
         means = [self._average(items, "") for items in zip(*aligned, strict=True)]
-        is_whole = _NUMBERS.issuperset(map(type, means))
+        is_whole = _NUMBERS.issuperset(map(type, means)) and all(map(math.isfinite, means))
         winner = max(sorted(classes[0]), key=lambda one: means[classes[0][one]]) if is_whole else None
         return winner, dict(zip(names[0], means, strict=True)) if type(outputs[0][fields[0][1]]) is dict else means
 
-    def _classes(self, labels: Sequence[Any], names: tuple[tuple[str, ...], ...]) -> list[dict[Any, int]]:
+    def classes(self, labels: Sequence[Any], names: tuple[tuple[str, ...], ...]) -> list[dict[Any, int]]:
         """Each member's classes in the type of its label, with their positions. Empty: unknown."""
         types = tuple(map(type, labels))
         if (classes := self._typed.get((types, names))) is None:
@@ -198,7 +204,8 @@ class _Ensemble:
         return "; ".join(f"{member.name} {_shown(value)}" for member, value in zip(self._members, values, strict=True))
 
 
-def _classifier_fields(output: Any) -> tuple[str, ...]:
+def classifier_fields(output: Any) -> tuple[str, ...]:
+    """The names of an output's label and probabilities. Empty: it is no classifier's."""
     for label, probabilities in CLASSIFIERS.items() if type(output) is dict else ():
         if label in output and probabilities in output:
             return label, probabilities
@@ -209,9 +216,9 @@ def _like(other: Any, output: Any, classes: Sequence[str]) -> Any:
     """Bare probabilities in the form of another classifier's output, whose label gives the classes
     their type. Any other output is returned as it is."""
     fits = type(output) is list and len(output) == len(classes) and _NUMBERS.issuperset(map(type, output))
-    if not fits or abs(sum(output) - 1) > 1e-4 or min(output) < 0:
+    if not fits or not abs(sum(output) - 1) <= 1e-4 or min(output) < 0:
         return output
-    return {**other, _classifier_fields(other)[1]: output}
+    return {**other, classifier_fields(other)[1]: output}
 
 
 def _label(member: Member, output: Any) -> Any:
@@ -227,6 +234,8 @@ def _label(member: Member, output: Any) -> Any:
     if type(label) is str or type(label) is int:
         return label
     label = _unwrapped(label)
+    if type(label) is float and not math.isfinite(label):
+        return None
     if type(label) in (list, dict) or (type(label) is float and not label.is_integer()):
         raise ModelFailed(
             f"the output {_shown(output)} of {member.name} is not a class: use mean for scores, or name the field "

@@ -13,7 +13,8 @@ import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats import cells, outputs
-from idunno.formats.outputs import Form, Values, Vector
+from idunno.formats.outputs import Form, Vector
+from idunno.formats.values import Values
 from idunno.models.results import ESTIMATORS, OUTPUT
 from idunno.models.signature import BY_CLASS, JSON, Signature, fits_labels
 

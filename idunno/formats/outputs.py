@@ -15,9 +15,10 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.formats import arrow_arrays
+from idunno.formats.values import Values, as_list, count_of
 from idunno.models import results
-from idunno.models.results import WIDTH_MAX, Block
-from idunno.models.signature import JSON, TEXT, TensorSpec
+from idunno.models.results import WIDTH_MAX
+from idunno.models.signature import TEXT, TensorSpec
 
 EXACT_MAX: Final = 2**53
 """A float represents integers exactly up to here."""
@@ -53,19 +54,6 @@ class Vector(NamedTuple):
 
 Form: TypeAlias = "str | Vector | dict[str, Form]"
 """A key of _TYPES, a list, or an object."""
-Values: TypeAlias = "np.ndarray[Any, Any] | list[Any] | dict[str, Values]"
-"""An item for each row, or such values by key."""
-
-
-def values_of(block: Block) -> Values:
-    """The outputs of the rows without an error. Raises Corrupt."""
-    rows, found = block.count - len(block.errors), dict[str, Values]()
-    for one in block.outputs:
-        if one.type == JSON:
-            found[one.name] = results.json_values(one, rows)
-        else:
-            found[one.name] = np.frombuffer(one.data, f"<{results.CODES[one.type]}").reshape(rows, *one.shape)
-    return found[""] if list(found) == [""] else found or []
 
 
 def form_of(values: Values, depth: int = 0) -> Form:
@@ -169,10 +157,6 @@ def _member(values: Values, key: Any) -> Any:
     return [None if value is None else value[key] for value in values]
 
 
-def count_of(values: Values) -> int:
-    return count_of(next(iter(values.values()))) if isinstance(values, dict) else len(values)
-
-
 def _type(form: Form) -> pa.DataType | None:
     """The Arrow type of one column; None if its values are written as text."""
     if isinstance(form, dict):
@@ -206,12 +190,6 @@ def arrays(form: Form, values: Values) -> Iterator[pa.Array]:
         yield array if array.type == kind else array.cast(kind)
     else:
         yield pa.array(as_list(values), kind)
-
-
-def as_list(values: Values) -> list[Any]:
-    if isinstance(values, dict):
-        return [dict(zip(values, row, strict=True)) for row in zip(*map(as_list, values.values()), strict=True)]
-    return values.tolist() if isinstance(values, np.ndarray) else values
 
 
 def as_text(value: object) -> str | None:

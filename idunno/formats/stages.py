@@ -1,21 +1,24 @@
-"""What the stages of an application do with their models' outputs, in requests and jobs alike. A
-row's output is JSON, which is parsed no further than necessary."""
+"""What the stages of an application do with their models' outputs, in requests and jobs alike. In
+the gateway, a row that JSON holds exactly is a msgspec.Raw, parsed no further than necessary."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import Final
+import math
+from collections.abc import Collection, Sequence
+from typing import Any, Final
 
 import msgspec
 
 from idunno.base.errors import ModelFailed
 from idunno.formats import ensembles
+from idunno.formats.typed_cells import encode_json, to_json
+from idunno.formats.values import Values, as_list, count_of
 
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def as_input(outputs: Sequence[bytes]) -> tuple[bytes, str]:
-    """The next stage's input, and its kind."""
+    """Rows of JSON as a model's input, and its kind."""
     first = next((output for output in outputs if output != b"null"), b"0")
     if len(outputs) > 1 and first[:1] in b"-0123456789":  # a list of numbers would be one row
         return b"\n".join(outputs), "jsonl"
@@ -27,39 +30,41 @@ def calls_all(mode: str) -> bool:
     return mode == "join" or mode in ensembles.MODES
 
 
-def combine(
-    mode: str, members: Sequence[ensembles.Member], outputs: Sequence[Sequence[bytes]], part: str
-) -> Sequence[bytes]:
+def combine(mode: str, members: Sequence[ensembles.Member], outputs: Sequence[Values], part: str) -> Values:
     """The stage's outputs for rows that all these members have answered. `part`: the field that it
     passes on. Raises ModelFailed."""
+    if len(set(map(count_of, outputs))) > 1:
+        counts = ", ".join(f"{member.name} {count_of(rows)}" for member, rows in zip(members, outputs, strict=True))
+        raise ModelFailed(f"its models read different numbers of rows: {counts}")
     if mode in ensembles.MODES:
         return ensembles.combine(mode, members, outputs, part)
     if part:
         outputs = [select_part(rows, part) for rows in outputs]
     if mode == "join":
-        return _joined({member.name: rows for member, rows in zip(members, outputs, strict=True)})
+        return {member.name: rows for member, rows in zip(members, outputs, strict=True)}
     return outputs[0]
 
 
-def select_part(outputs: Sequence[bytes], name: str) -> list[bytes]:
-    """Raises ModelFailed."""
+def select_part(outputs: Values, name: str) -> Values:
+    """One field of each row. Raises ModelFailed."""
+    if isinstance(outputs, dict) and name in outputs:
+        return outputs[name]
     found = []
-    for output in outputs:
-        parts = _decode_object(output) if output[:1] == b"{" else {}
+    for output in as_list(outputs):
+        parts = output if type(output) is dict else {}
+        if type(output) is msgspec.Raw and bytes(output).startswith(b"{"):
+            parts = _decode_object(output)
         if name not in parts:
             has = f"it has {', '.join(parts)[:200]}" if parts else "it is a single value"
             raise ModelFailed(f"its output has no part {name!r}: {has}")
-        found.append(bytes(parts[name]))
+        found.append(parts[name])
     return found
 
 
-def _joined(outputs: Mapping[str, Sequence[bytes]]) -> list[bytes]:
-    """For each row, an object with every model's output. Raises ModelFailed."""
-    if len(set(map(len, outputs.values()))) > 1:
-        counts = ", ".join(f"{name} {len(rows)}" for name, rows in outputs.items())
-        raise ModelFailed(f"its models read different numbers of rows: {counts}")
-    keys = [msgspec.json.encode(name) + b":" for name in outputs]
-    return [b"{%b}" % b",".join(map(bytes.__add__, keys, row)) for row in zip(*outputs.values(), strict=True)]
+def choice_key(output: Any) -> bytes:
+    """What `choice` compares of a row: its JSON, or inf or -inf."""
+    key = encode_json(output)
+    return repr(to_json(output)).encode() if key == b"null" and to_json(output) in (math.inf, -math.inf) else key
 
 
 def choice(output: bytes, choices: Collection[str]) -> str:

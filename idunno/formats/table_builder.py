@@ -12,7 +12,8 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.formats import forms, outputs
-from idunno.formats.outputs import Form, Values
+from idunno.formats.outputs import Form
+from idunno.formats.values import Values, count_of
 from idunno.models.columns import listed
 
 QUERY: Final = "query"
@@ -73,7 +74,7 @@ class TableBuilder:
     ) -> pa.Table:
         """The table of consecutive rows. `values` are the outputs of those without an error,
         `errors` is by position, and `leading` has the kept columns or ids. Raises OutputMisfit."""
-        count = outputs.count_of(values) + len(errors)
+        count = count_of(values) + len(errors)
         columns, reasons = self._output_columns(values), pa.nulls(count, pa.string())
         if errors:
             failed = np.zeros(count, bool)

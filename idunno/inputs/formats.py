@@ -11,6 +11,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from gzip import GzipFile
+from pathlib import Path
 from typing import IO, Final, NamedTuple, cast
 
 from msgspec.structs import replace
@@ -22,6 +23,7 @@ from idunno.formats.archive_names import wanted as wanted_member
 from idunno.formats.detection import HEAD_BYTES, framing_fault, is_text, kind_of_bytes
 from idunno.formats.members import RECORDINGS
 from idunno.inputs.arrays import numpy_files
+from idunno.inputs.arrays.blocks import BlockReader
 from idunno.inputs.common import decompression
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
 from idunno.inputs.common.origins import WithOrigin
@@ -40,6 +42,7 @@ from idunno.inputs.tables.schemas import Reading
 from idunno.inputs.tables.sheets import Sheet
 from idunno.inputs.tables.typed import Typed
 from idunno.inputs.tensors.columns import Tensors
+from idunno.models import results
 from idunno.models.columns import MISSING_MARKERS
 from idunno.models.options import NO_OPTIONS, Options, split_kind
 from idunno.models.plans import Plan
@@ -102,6 +105,8 @@ def open_source(
     try:
         if rules and signature is not None:
             signature = as_read(signature)
+            if kind == results.KIND:
+                return BlockReader(Path(path).read_bytes(), signature, column_spec(signature, options))
             return open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan()).reader
         make = _LEGACY_READERS.get(kind)
         if make is None:
@@ -347,6 +352,10 @@ def open_bytes(
     content: bytes | memoryview, kind: str, signature: Signature, options: Options = NO_OPTIONS
 ) -> Iterator[Reader]:
     """A reader of an input that is in memory. Raises IdunnoError, OSError."""
+    if kind == results.KIND:
+        signature = as_read(signature)
+        yield BlockReader(bytes(content), signature, column_spec(signature, options))
+        return
     with (
         _as_file(content) as path,
         closing(open_source(path, kind, rules=rules_of(signature), signature=signature, options=options)) as source,

@@ -174,6 +174,8 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     web: WebEvent | None = None
     last_begun: int | None = None
     """With `died`: the id of the last WebStep that the app was given."""
+    blocks: dict[int, Annotated[int, msgspec.Meta(ge=1)]] = {}
+    """By request: the bytes of its outputs as a block. These follow the lines, in this order."""
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | WebStep | RowsWithOptions | BodiesWithOptions

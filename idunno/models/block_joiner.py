@@ -59,6 +59,8 @@ class BlockJoiner:
         last = self._blocks[-1]
         if block.first != last.first + last.count or bool(block.ids) != bool(last.ids):
             return None
+        if any(output.marks for output in (*last.outputs, *block.outputs)):  # they apply to their own block
+            return None
         earlier = next((one.outputs for one in self._blocks if one.outputs), [])
         if earlier and block.outputs and _layout(earlier) != _layout(block.outputs):
             return None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -112,10 +112,15 @@ def _of_object(
     return Split(msgspec.json.encode(rest), params, offered) if len(rest) < len(fields) else None
 
 
-def _of_rows(rows: list[Fields], signature: Signature, declared: Collection[str]) -> Split | None:
+def parameter_fields(rows: Sequence[Collection[str]], signature: Signature, declared: Collection[str]) -> list[str]:
+    """The fields of these rows that are parameters, and not data."""
     data = _data_names(signature, rows[0])
     beside = [name for name in declared if name.casefold() not in data and any(name in row for row in rows)]
-    if not beside or not _picks_fields(signature, rows[0]) or rows[0].keys() <= set(beside):
+    return beside if _picks_fields(signature, rows[0]) and not set(rows[0]) <= set(beside) else []
+
+
+def _of_rows(rows: list[Fields], signature: Signature, declared: Collection[str]) -> Split | None:
+    if not (beside := parameter_fields(rows, signature, declared)):
         return None
     offered = {}
     for name in beside:
@@ -126,7 +131,7 @@ def _of_rows(rows: list[Fields], signature: Signature, declared: Collection[str]
     return Split(msgspec.json.encode(rows), {}, offered)
 
 
-def _picks_fields(signature: Signature, fields: Fields) -> bool:
+def _picks_fields(signature: Signature, fields: Collection[str]) -> bool:
     """Whether the model takes certain fields of an object, and not all."""
     first = signature.inputs[0]
     if takes_raw(signature):
@@ -135,7 +140,7 @@ def _picks_fields(signature: Signature, fields: Fields) -> bool:
     return is_named or first.type == TEXT or first.meaning == IMAGE
 
 
-def _data_names(signature: Signature | None, row: Fields | None) -> set[str]:
+def _data_names(signature: Signature | None, row: Collection[str] | None) -> set[str]:
     """`row`: the fields, if they are those of one row."""
     if signature is None:
         return set()

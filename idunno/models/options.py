@@ -36,6 +36,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     invocation: str = ""  # the content type of a request to /invocations, which MLflow reads itself
     api: str = ""  # the endpoint of the OpenAI API that a request, or each line of a job, is for
     batch: BatchOptions | None = None
+    typed: bool = False  # the outputs go to an application, and keep the types that JSON lacks
 
     @property
     def keeps_columns(self) -> bool:
@@ -67,6 +68,11 @@ def encode(options: Options) -> bytes:
     if len(content) > BYTES_MAX:
         raise TooLarge(f"parameters and column names take {len(content)} bytes; the limit is {BYTES_MAX}")
     return content
+
+
+def with_typed(content: bytes) -> bytes:
+    """The encoded options with `typed`, which sorts last. Decoding them would slow each stage."""
+    return content[:-1] + b',"typed":true}' if content else b'{"typed":true}'
 
 
 def decode(content: bytes) -> Options:

@@ -10,8 +10,9 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from itertools import islice
-from typing import IO, Annotated, Any, Final
+from typing import IO, Annotated, Any, Final, TypeAlias
 
 import msgspec
 
@@ -19,6 +20,8 @@ from idunno.base.errors import Corrupt, TooLarge
 from idunno.models.signature import JSON, Signature
 
 MAGIC: Final = b"\x89idunno1"
+KIND: Final = "blocks"
+"""The kind of an input in this format, which one stage of an application passes to the next."""
 OUTPUT: Final = "output"
 """The name of an output that has none."""
 ESTIMATORS: Final = ("sklearn", "xgboost", "lightgbm", "catboost")
@@ -53,7 +56,31 @@ VALUES_AT_ONCE: Final = 16_384
 _LENGTH: Final = struct.Struct("<I")
 
 
-class OutputColumn(msgspec.Struct, frozen=True, gc=False):
+CellPath: TypeAlias = tuple[int | str, ...]
+"""A row's position in a column, and the keys and positions that lead to a value in that row."""
+
+
+class CellType(msgspec.Struct, frozen=True, omit_defaults=True, cache_hash=True):
+    """What a JSON value stands for (formats/typed_cells.py)."""
+
+    name: str
+    """A type of numpy, pandas or Python; or "inf", "-inf" or "nan" for a null."""
+    zone: str = ""
+    """The name of a time's zone, or its offset in seconds with a sign."""
+    categories: bytes = b""
+    """A JSON list, if the value is one of these. The fields above then describe its items."""
+    ordered: bool = False
+
+
+class Mark(msgspec.Struct, frozen=True, gc=False):
+    """The values of a JSON column that have a certain type."""
+
+    type: CellType
+    paths: list[CellPath] = []
+    """Empty: each row's whole value."""
+
+
+class OutputColumn(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """One output of the rows without an error."""
 
     name: str
@@ -64,6 +91,8 @@ class OutputColumn(msgspec.Struct, frozen=True, gc=False):
     """Of one row."""
     data: bytes
     """Row-major and little-endian, or a JSON list with an item for each row."""
+    marks: list[Mark] = []
+    """Only applications write them."""
 
 
 class Block(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -104,6 +133,12 @@ def column_labels(signature: Signature) -> tuple[str, ...]:
 def are_few(labels: Sequence[str]) -> bool:
     """Whether routes and tasks may carry them."""
     return len(labels) <= WIDTH_MAX and sum(map(len, labels)) <= LABEL_CHARACTERS_MAX
+
+
+@lru_cache(maxsize=64)
+def type_name(dtype: Any) -> str:
+    """The name of a type of numpy, which takes microseconds to format it."""
+    return str(dtype.name)
 
 
 def encode(block: Block) -> bytes:
@@ -176,7 +211,8 @@ def json_values(column: OutputColumn, rows: int, item: Any = Any) -> list[Any]:
     return found
 
 
-def _values(column: OutputColumn, rows: int) -> Iterator[Any]:
+def column_values(column: OutputColumn, rows: int) -> Iterator[Any]:
+    """For each row, what encodes as its JSON. Raises Corrupt, TooLarge."""
     if column.type == JSON:
         yield from json_values(column, rows, msgspec.Raw)
         return
@@ -194,7 +230,7 @@ def _values(column: OutputColumn, rows: int) -> Iterator[Any]:
 
 def row_outputs(block: Block) -> Iterator[Any]:
     """For each row without an error, what encodes as its JSON. Raises Corrupt."""
-    columns = {one.name: _values(one, block.count - len(block.errors)) for one in block.outputs}
+    columns = {one.name: column_values(one, block.count - len(block.errors)) for one in block.outputs}
     by_row = (dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True))
     return columns[""] if list(columns) == [""] else by_row
 

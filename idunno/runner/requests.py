@@ -44,6 +44,7 @@ from idunno.runner.batching.request_batch import SIZE_HINT, Batch
 from idunno.runner.bodies import BodyReader
 from idunno.runner.compat import CompatCallServer
 from idunno.runner.encoders.json import JsonEncoder
+from idunno.runner.encoders.stages import StageEncoder
 from idunno.runner.encoders.tensors import TensorEncoder
 from idunno.runner.interface.model import CallContext, Expired, Observer, Resized, Unit
 from idunno.runner.jobs.time_slicer import CHUNK_S
@@ -146,6 +147,7 @@ class BatchRunner:
             self._heartbeat,
             self._observer,
             contributions=contributions,
+            typed=chosen.typed and not message.tensors,
         )
         if isinstance(message, RowsRequest):
             batch = self._packed_rows.read(message, data, context)
@@ -157,6 +159,7 @@ class BatchRunner:
             model, context, self._explained_size if contributions else self._chunk_size, tensors=message.tensors
         )
         outputs, parts = run.outputs(batch)
+        parts += batch.blocks.values()
         if run.context.policy is not policy:
             self._verdicts.add(model.policy, run.context.policy, time.monotonic() - began_s)
         if chosen.offered and len(batch.errors) < len(batch.rows):
@@ -223,11 +226,13 @@ class _BatchRun:
                 batch.errors[request] = alone.errors[0]
             else:
                 outputs, parts = outputs + some, parts + data
+                batch.blocks.update((request, block) for block in alone.blocks.values())
         return outputs, parts
 
     def _all_requests(self, batch: Batch) -> Encoded:
         added = parameters.CONTRIBUTION_OUTPUTS if self.context.contributions else ()
-        encoder = TensorEncoder(batch, self.context.signature.outputs, added) if self._tensors else JsonEncoder(batch)
+        of_values = StageEncoder if self.context.typed else JsonEncoder
+        encoder = TensorEncoder(batch, self.context.signature.outputs, added) if self._tensors else of_values(batch)
         try:
             for rows, positions in self._chunks(batch):
                 self._run(rows, positions, batch, encoder)

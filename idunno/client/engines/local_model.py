@@ -27,7 +27,8 @@ from idunno.models.kinds import find_model, upstream
 from idunno.models.signature import Signature
 
 if TYPE_CHECKING:
-    from idunno.formats.outputs import Form, Values
+    from idunno.formats.outputs import Form
+    from idunno.formats.values import Values
 
 log = logging.getLogger("idunno.client")
 

@@ -18,7 +18,7 @@ from idunno.client.serving.pieces import rows_of
 from idunno.client.serving.predictions import Prediction, encoded
 from idunno.client.serving.python_input import takes_arrow
 from idunno.client.serving.tables import table_of, write_arrow
-from idunno.formats.outputs import Values, as_list
+from idunno.formats.values import Values, as_list
 from idunno.models.signature import JSON, TEXT, Signature, takes_frame, takes_raw
 from idunno.scheduler.api.calls import OutputTensor
 

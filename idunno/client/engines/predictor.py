@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from idunno.client.sync import Cluster
-    from idunno.formats.outputs import Form, Values
+    from idunno.formats.outputs import Form
+    from idunno.formats.values import Values
 
 
 class Predictor:

@@ -26,7 +26,7 @@ from idunno.client.engines.pieces import Rows, as_json, joined, values_of
 from idunno.client.engines.requests import INTERACTING, Plan
 from idunno.client.serving.predictions import ROWS_MAX
 from idunno.client.serving.tables import table_of
-from idunno.formats.outputs import Values, count_of
+from idunno.formats.values import Values, count_of
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.models.columns import listed
 from idunno.models.signature import COMPILED, IMAGE, takes_files

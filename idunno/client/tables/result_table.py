@@ -19,6 +19,7 @@ from idunno.base.errors import Corrupt, InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.formats import arrow_arrays, cells, outputs, writers
 from idunno.formats.table_builder import QUERY, TableBuilder, case_notes
+from idunno.formats.values import values_of
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.columns import listed
@@ -65,7 +66,7 @@ class ResultTable:
         """Add the next blocks. Raises Corrupt."""
         for block in blocks:
             stop_if_cancelled()
-            self._form = outputs.merge(self._form, outputs.form_of(outputs.values_of(block)))
+            self._form = outputs.merge(self._form, outputs.form_of(values_of(block)))
             if (kept := _kept_table(block)) is not None:
                 self._note_kept(kept.schema)
             self.rows_without_kept += 0 if block.kept else block.count
@@ -186,7 +187,7 @@ class ResultTable:
         """The batches of the blocks that were added since the table had this `position`."""
         for block in self._blocks(position):
             leading = _kept_arrays(block, builder.kept) if builder.kept else [self._ids(block)]
-            yield from builder.build(outputs.values_of(block), block.errors, leading).to_batches()
+            yield from builder.build(values_of(block), block.errors, leading).to_batches()
 
     def _numbers(self, names: list[str]) -> dict[str, pa.DataType]:
         """The numeric types of those text columns that have one."""

@@ -13,6 +13,7 @@ from idunno.coordinator.state_machine.schema.records import JobRecord, ModelReco
 from idunno.jobs.pipeline import Pipeline, Step
 
 PIPELINES_SINCE: Final = 7
+TYPED_STAGES_SINCE: Final = 8
 
 
 def check_upgraded(machine: MachineState) -> None:
@@ -22,6 +23,11 @@ def check_upgraded(machine: MachineState) -> None:
             f"jobs of applications need state machine version {PIPELINES_SINCE}: upgrade all nodes, then run "
             "`idunno upgrade`"
         )
+
+
+def has_typed_stages(machine: MachineState) -> bool:
+    """Whether all nodes can pass blocks between the stages of an application."""
+    return machine.roster.machine_version >= TYPED_STAGES_SINCE
 
 
 def resolve_name(machine: MachineState, name: str) -> tuple[ModelRecord, Pipeline | None]:
@@ -76,7 +82,9 @@ def _pipeline(machine: MachineState, application: ApplicationRecord) -> Pipeline
         except (NotFound, NotReady) as error:
             raise type(error)(f"stage {number} of application {name}: {error}") from None
     stages = tuple((stage.mode, stage.output) for stage in application.stages)
-    return Pipeline(name, stages, tuple(steps), is_in_front=name in machine.registry)
+    return Pipeline(
+        name, stages, tuple(steps), is_in_front=name in machine.registry, is_typed=has_typed_stages(machine)
+    )
 
 
 def _steps(machine: MachineState, application: ApplicationRecord, stage: StageRecord, number: int) -> list[Step]:

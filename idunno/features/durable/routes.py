@@ -105,7 +105,14 @@ class DurableRoutes:
         values, variants = tuple(map(bytes, found.output)), tuple(found.variants)
         is_late = SLO_MISSED in found.default
         response = ApplicationResponse(
-            found.version, values, (), found.note, variants, found.default, is_late, info.job, found.number
+            found.version,
+            values,
+            note=found.note,
+            variants=variants,
+            default=found.default,
+            is_late=is_late,
+            job=info.job,
+            number=found.number,
         )
         return inference.done(response)
 

@@ -434,12 +434,17 @@ def _split_response(response: BatchResponse, data: bytes, count: int, version: i
             outcomes.append(Outputs(version, (), tensors))
     else:
         *lines, rest = data.split(b"\n", sum(rows))
-        if rest or len(lines) != sum(rows):
+        if len(rest) != sum(response.blocks.values()) or len(lines) != sum(rows):
             raise ValueError(f"the lines are not those of {sum(rows)} rows")
         kind = Chunk if response.streamed else Outputs
         for number in rows:
             outcomes.append(kind(version, tuple(lines[first : first + number])))
             first += number
+        first = 0
+        for request, size in response.blocks.items():
+            if isinstance(outputs := outcomes[request], Outputs):
+                outcomes[request] = Outputs(version, outputs.values, blocks=rest[first : first + size])
+            first += size
     for request, note in response.notes.items():
         if isinstance(outputs := outcomes[request], Outputs):
             outcomes[request] = msgspec.structs.replace(outputs, note=note)

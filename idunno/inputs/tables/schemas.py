@@ -148,6 +148,18 @@ class Evidence:
         return JSON if self._has_values else TEXT
 
 
+def values_of(cells: Iterable[object], column: Column, reading: Reading, errors: dict[int, str]) -> list[object]:
+    """The `value_of` each cell. One that does not fit is None, and is added to `errors`."""
+    values: list[object] = []
+    for cell in cells:
+        try:
+            values.append(value_of(cell, column, reading))
+        except RowError as error:
+            errors.setdefault(len(values), str(error))
+            values.append(None)
+    return values
+
+
 def value_of(cell: object, column: Column, reading: Reading) -> object:
     """A cell as a Python value that fits its column; None if it is missing. Raises RowError."""
     type_ = column.type

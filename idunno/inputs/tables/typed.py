@@ -5,7 +5,7 @@
 # Rule 2: a row with a cell that does not fit becomes a Bad.
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from itertools import repeat, zip_longest
 from typing import Any, Final, NamedTuple
@@ -27,7 +27,6 @@ from idunno.inputs.common.rows import (
     Table,
     read_fast,
 )
-from idunno.inputs.common.values import RowError
 from idunno.inputs.tables import schemas
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tables.schemas import Evidence, Reading
@@ -140,28 +139,19 @@ class Typed:
             frame = frame[[at for at in range(cells.rows) if at not in errors]] if errors else frame
             bad = cells.bad | {good[at]: Bad(error) for at, error in errors.items()}
             return Chunk(chunk.ids, Converted({self._signature.inputs[0].name: frame}, bad), chunk.kept)
-        columns = [self._values(_listed(cells, column.name), column, errors) for column in schema]
+        columns = [schemas.values_of(_listed(cells, column.name), column, self._reading, errors) for column in schema]
         by_row = zip(*columns, strict=True)
         names = [column.name for column in schema]
         rows = [dict(zip(names, row, strict=True)) if self._names else list(row) for row in by_row]
         found = cells.bad | {index: Bad(errors[at]) if at in errors else rows[at] for at, index in enumerate(good)}
         return Chunk(chunk.ids, [found[index] for index in range(len(chunk.ids))], chunk.kept)
 
-    def _values(self, cells: Iterable[object], column: Column, errors: dict[int, str]) -> list[object]:
-        values: list[object] = []
-        for cell in cells:
-            try:
-                values.append(schemas.value_of(cell, column, self._reading))
-            except RowError as error:
-                errors.setdefault(len(values), str(error))
-                values.append(None)
-        return values
-
     def _arrays(self, cells: _Cells, schema: Sequence[Column], errors: dict[int, str]) -> dict[Name, Any]:
         found = {} if cells.arrow is None else self._arrow_arrays(cells, cells.arrow, schema, errors)
         for column in schema:
             if column.name not in found:
-                found[column.name] = schemas.to_array(self._values(_listed(cells, column.name), column, errors), column)
+                values = schemas.values_of(_listed(cells, column.name), column, self._reading, errors)
+                found[column.name] = schemas.to_array(values, column)
         return {column.name: found[column.name] for column in schema}
 
     def _arrow_arrays(
@@ -179,7 +169,8 @@ class Typed:
             if found[column.name] is None:
                 words, positions = arrow_columns.distinct(cells.columns[column.name])
                 wrong: dict[int, str] = {}
-                found[column.name] = schemas.to_array(self._values(words, column, wrong), column)[positions]
+                values = schemas.values_of(words, column, self._reading, wrong)
+                found[column.name] = schemas.to_array(values, column)[positions]
                 for row in np.flatnonzero(np.isin(positions, list(wrong))).tolist() if wrong else ():
                     errors.setdefault(row, wrong[positions[row]])
         return found

@@ -6,7 +6,7 @@
 # Rule 2: a matrix is column-major. So each column is copied in one piece, and trees read it as is.
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
@@ -32,18 +32,25 @@ class Tensors:
         chunk = read_fast(self._source, first, last, budget)
         if not isinstance(chunk.rows, ArrowRows):
             return chunk
-        arrays = _arrays(chunk.rows.table.columns, self._signature)
+        arrays = input_arrays(chunk.rows.table.columns, self._signature, self._convert)
         if arrays is None:
             return self._source.read(first, first + len(chunk.ids), budget)
         return Chunk(chunk.ids, Converted(arrays, {}, chunk.rows.all_text), chunk.kept)
 
+    def _convert(self, column: Any, spec: TensorSpec) -> Array | None:
+        return _strings(column, None if self._signature.nulls else "") if spec.type == TEXT else _numbers(column, spec)
 
-def _arrays(columns: Sequence[Any], signature: Signature) -> dict[str, Array] | None:
+
+def input_arrays(
+    columns: Sequence[Any], signature: Signature, convert: Callable[[Any, TensorSpec], Array | None]
+) -> dict[str, Array] | None:
+    """The model's inputs from the columns of a table. None: `convert` cannot give one of them its
+    input's type, or they do not fit."""
     found: dict[str, Array] = {}
-    specs, null = signature.inputs, None if signature.nulls else ""
+    specs = signature.inputs
     try:
         for spec, part in zip(specs, cell_slices(len(columns), specs), strict=True):
-            cells = [_strings(one, null) if spec.type == TEXT else _numbers(one, spec) for one in columns[part]]
+            cells = [convert(one, spec) for one in columns[part]]
             if spec.batch_axis is None or not cells or any(one is None for one in cells):
                 return None
             shape = values.fit(flat_shape(len(cells)), spec)

@@ -15,6 +15,7 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine import fitting
+from idunno.coordinator.state_machine.job_targets import has_typed_stages
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
@@ -43,6 +44,7 @@ class _VersionState:
         self.signature: Signature | None = None
         self.read_task: asyncio.Task[None] | None = None
         self.was_tried = False
+        self.is_typed = False  # as in its last route
 
 
 class GatewayRoutes:
@@ -95,12 +97,13 @@ class GatewayRoutes:
             is_given_away=owner != record.owner,
         )
 
-    def confined(self) -> list[str]:
-        """The models whose routes depend on what the present nodes have."""
+    def following_roster(self) -> list[str]:
+        """The models whose routes depend on what the present nodes have, or predate an upgrade."""
+        is_typed = has_typed_stages(self._machine)
         return [
             model
             for model, versions in self._versions.items()
-            if any(version.record.needs for version in versions.values())
+            if any(version.record.needs or version.is_typed != is_typed for version in versions.values())
         ]
 
     async def stop(self) -> None:
@@ -114,7 +117,7 @@ class GatewayRoutes:
         ready = [self._machine.roster.name(worker.node) for worker in record.workers if worker.state == "ready"]
         if version.signature is None and version.read_task is None and ready and self._store is not None:
             version.read_task = self._tasks.begin(self._fetch(self._store, version), "signature for the gateway")
-        signature = version.signature
+        signature, version.is_typed = version.signature, has_typed_stages(self._machine)
         no_fit = "" if record.state == "failed" else fitting.why_none(self._machine.roster, record.needs, record.files)
         return ModelRoute(
             model=record.model,
@@ -132,6 +135,7 @@ class GatewayRoutes:
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
             has_network=bool(record.access.ports),
             has_secrets=bool(record.access.secrets),
+            is_typed=version.is_typed,
             holders=tuple(ready),
         )
 

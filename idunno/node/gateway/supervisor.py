@@ -203,7 +203,7 @@ class GatewaySupervisor:
         elif isinstance(effect, RosterChanged):
             self._keys_due, self._routes_due = self._user_calls is not None, True
             self._clashes = None
-            for model in self._gateway_routes.confined():
+            for model in self._gateway_routes.following_roster():
                 self.route_changed(model)
             self._sync_soon()
 

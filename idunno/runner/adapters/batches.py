@@ -8,19 +8,24 @@ from __future__ import annotations
 import base64
 import dataclasses
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 
+from idunno.formats.typed_cells import TypedCell, encode_json, with_type
+from idunno.formats.values import as_list
+from idunno.inputs.arrays.typed_columns import MISSING_TEXT, OBJECT
 from idunno.inputs.common.rows import Array
 from idunno.inputs.images.decoding import decode
 from idunno.inputs.tables.frames import Frame
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form
+from idunno.models.results import CellType
 from idunno.models.signature import JSON, TEXT, TensorSpec
+from idunno.runner.adapters import cell_types
 from idunno.runner.adapters.builtin_values import as_builtin
 from idunno.runner.interface.outputs import Column, Columns
 
@@ -147,8 +152,10 @@ def is_permuted(result: Any, count: int) -> bool:
     return np.array_equal(np.sort(labels), np.arange(count))
 
 
-def columns_of(result: Any, count: int) -> Columns:
-    """What the function returned for `count` rows. Raises InvalidOutput."""
+def columns_of(result: Any, count: int, *, typed: bool = False) -> Columns:
+    """What the function returned for `count` rows. `typed`: with a TypedCell for each value whose
+    type JSON lacks. Raises InvalidOutput."""
+    column = _typed_column if typed else _column
     if result is None:
         raise MissingOutput("predict returned None: it must return an output for each row")
     if hasattr(result, "columns") and hasattr(result, "iloc"):
@@ -156,17 +163,37 @@ def columns_of(result: Any, count: int) -> Columns:
     elif isinstance(result, tuple) and result and all(np.ndim(_unwrap(part)) for part in result if part is not None):
         result = dict(zip(getattr(result, "_fields", (f"output_{i}" for i in range(len(result)))), result, strict=True))
     if isinstance(result, Mapping) and result:
-        return {str(name): _column(part, count, f" for {name}" if name != "" else "") for name, part in result.items()}
-    return {"": _column(result, count, "")}
+        return {str(name): column(part, count, f" for {name}" if name != "" else "") for name, part in result.items()}
+    return {"": column(result, count, "")}
 
 
-def _column(part: Any, count: int, where: str) -> Column:
+def _typed_column(part: Any, count: int, where: str) -> Column:
+    """One output, whose cells have the type of its array or Series, or else their own."""
+    dtype: Any = getattr(part, "dtype", None)
+    if hasattr(dtype, "ordered"):
+        names = _typed_column(dtype.categories, len(dtype.categories), where)
+        own = next((name.type for name in names if type(name) is TypedCell), CellType(""))
+        cell_type = CellType(own.name, own.zone, encode_json(names), bool(dtype.ordered))
+        return with_type(cell_type, as_list(_column(part, count, where)))
+    if (of_all := cell_types.of_dtype(dtype)) is not None:
+        return with_type(of_all, as_list(_column(part, count, where)))
+    cells = _column(part, count, where, _typed_value)
+    if isinstance(cells, list) and hasattr(part, "iloc") and str(dtype) == "object":
+        return [TypedCell(OBJECT, cell) if cell is None or isinstance(cell, int | float) else cell for cell in cells]
+    if getattr(part, "hasnans", False) and str(dtype) == MISSING_TEXT.name:
+        return [cell if type(cell) is str else TypedCell(MISSING_TEXT, cell) for cell in cells]
+    return cells
+
+
+def _column(part: Any, count: int, where: str, convert: Callable[[Any], Any] | None = None) -> Column:
+    """One output: an array of numbers, or a list of what `convert` makes of each row."""
+    convert = convert or _json_value
     part = _unwrap(part)
     if isinstance(part, tuple | Iterator):
         part = list(part)
     if not (isinstance(part, list) or (isinstance(part, np.ndarray) and part.ndim)):
         if count == 1:  # the result of squeeze() on one row
-            return [_json_value(part)]
+            return [convert(part)]
         raise InvalidOutput(f"predict returned one {type(part).__name__}{where}, but got {count} rows")
     if len(part) != count:
         raise WrongCount(len(part), count, where)
@@ -176,7 +203,7 @@ def _column(part: Any, count: int, where: str) -> Column:
         part = part.tolist()
     if set(map(type, part)) == {str} and "".join(set(part)).isascii():  # labels, in a tenth of the time
         return list(part)
-    return list(map(_json_value, part))
+    return list(map(convert, part))
 
 
 def _unwrap(value: Any) -> Any:
@@ -192,24 +219,34 @@ def _unwrap(value: Any) -> Any:
     return as_builtin(value)
 
 
-def _json_value(value: Any) -> Any:
-    """An output as a JSON value, in which numeric arrays may remain. Raises InvalidOutput."""
+def _typed_value(value: Any) -> Any:
+    """An output as a JSON value with TypedCells. Raises InvalidOutput."""
+    if type(value) in (str, int, float, dict, list) or (cell_type := cell_types.of_value(value)) is None:
+        return _json_value(value, _typed_value)
+    plain = _json_value(value)
+    return None if plain is None else TypedCell(cell_type, plain)
+
+
+def _json_value(value: Any, convert: Callable[[Any], Any] | None = None) -> Any:
+    """An output as a JSON value, in which numeric arrays may remain. `convert` takes its place for
+    the values inside. Raises InvalidOutput."""
     if type(value) is str and not value.isascii() and _SURROGATE.search(value):
         raise UnencodableOutput("a string with a lone surrogate")
     if value is None or type(value) in (str, int, float, bool):
         return value
+    convert = convert or _json_value
     if isinstance(value, list | tuple):
-        return list(map(_json_value, value))
+        return list(map(convert, value))
     if isinstance(value, Mapping):
-        return {str(name): _json_value(item) for name, item in value.items()}
+        return {str(name): convert(item) for name, item in value.items()}
     if isinstance(value, bytes | bytearray):
         return base64.b64encode(value).decode()
     if hasattr(value, "model_dump"):  # pydantic
-        return _json_value(value.model_dump())
+        return convert(value.model_dump())
     if hasattr(value, "__fields_set__"):  # pydantic 1
-        return _json_value((fields := value.dict()).get("__root__", fields))
+        return convert((fields := value.dict()).get("__root__", fields))
     if dataclasses.is_dataclass(value):
-        return {field.name: _json_value(getattr(value, field.name)) for field in dataclasses.fields(value)}
+        return {field.name: convert(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if type(value).__name__ in ("NAType", "NaTType"):  # pandas' missing values
         return None
     cls = type(value)
@@ -217,9 +254,9 @@ def _json_value(value: Any) -> Any:
     if isinstance(value, np.ndarray | np.generic):
         if value.dtype.kind in "biuf":
             return value.copy()
-        return _json_value(value.astype(str).tolist() if value.dtype.kind == "M" else value.tolist())
+        return convert(value.astype(str).tolist() if value.dtype.kind == "M" else value.tolist())
     if type(value) is not cls:
-        return _json_value(value)
+        return convert(value)
     try:
         return msgspec.to_builtins(value.isoformat() if hasattr(value, "isoformat") else value)
     except TypeError:

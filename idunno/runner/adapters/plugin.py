@@ -30,7 +30,7 @@ class PluginModel(PredictorModel):
             raise InvalidOutput("run must return Results, with a dict of its outputs by name")
         if results.errors:
             raise RowsRejected({row: str(getattr(bad, "error", bad)) for row, bad in results.errors.items()})
-        return columns_of(results.columns or None, rows.count)
+        return columns_of(results.columns or None, rows.count, typed=context.typed)
 
     def note(self, groups: Iterable[Group], context: CallContext) -> str:
         try:

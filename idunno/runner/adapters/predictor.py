@@ -145,11 +145,11 @@ class PredictorModel(Model):
         if not rows.rows:  # no input has a batch axis
             result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
         try:
-            return columns_of(result, rows.count)
+            return columns_of(result, rows.count, typed=context.typed)
         except WrongCount as error:
             if not context.policy.whole or not error.found:
                 raise
-            raise BatchRejected(rows.count, str(error), columns_of(result, error.found)) from None
+            raise BatchRejected(rows.count, str(error), columns_of(result, error.found, typed=context.typed)) from None
 
     def _batch(self, rows: Group, context: CallContext) -> object:
         specs = context.signature.inputs

@@ -20,6 +20,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import RowsInteract
+from idunno.formats.typed_cells import to_json
 from idunno.inputs.common.rows import CHECK_ROWS, sample_indices
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
@@ -243,6 +244,7 @@ def _named_outputs(context: CallContext, results: Results, row: int) -> Mapping[
     columns, names = results.columns, [spec.name for spec in context.signature.outputs] or ["output"]
     row -= bisect_left(sorted(results.errors), row)
     if list(columns) == (names if len(names) > 1 else [""]):  # large arrays need not become lists
-        return {name: column[row] for name, column in zip(names, columns.values(), strict=True)}
+        found = {name: column[row] for name, column in zip(names, columns.values(), strict=True)}
+        return to_json(found) if context.typed else found
     output = json_row(columns, row)
     return output if len(names) > 1 and isinstance(output, dict) else {names[0]: output}

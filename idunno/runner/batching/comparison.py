@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
+from idunno.formats.typed_cells import TypedCell
 from idunno.inputs.common.rows import Array
 
 TOLERANCE: Final = 1e-3
@@ -102,7 +103,9 @@ def columns_differ(one: dict[str, Any], other: dict[str, Any]) -> bool:
 
 def _fields(value: Any, path: Path = ()) -> Iterator[tuple[Path, Array]]:
     """The strings, numbers and arrays in a value. None is NaN, as in a response."""
-    if isinstance(value, dict):
+    if type(value) is TypedCell:
+        yield from _fields(value.value, path)
+    elif isinstance(value, dict):
         for name, item in value.items():
             yield from _fields(item, (*path, name))
     elif isinstance(value, list) and not all(isinstance(item, int | float) for item in value):

@@ -24,6 +24,7 @@ class Batch(msgspec.Struct, frozen=True):
     groups: Groups
     errors: dict[int, IdunnoError]  # by request
     notes: dict[int, str] = {}  # by request
+    blocks: dict[int, bytes] = {}  # by request: its typed outputs
 
     def request_of(self, index: int) -> int:
         for request, rows in enumerate(self.rows):
@@ -50,7 +51,9 @@ class Batch(msgspec.Struct, frozen=True):
         if self.errors:
             refusals = [Refusal(i, one.code, one_line(str(one), characters_max=1000)) for i, one in self.errors.items()]
             rows = [0 if i in self.errors else count for i, count in enumerate(rows)]
-        return BatchResponse(number, rows, time.monotonic() - began_s, refusals, outputs or [], self.notes, apart=apart)
+        took_s = time.monotonic() - began_s
+        sizes = {request: len(block) for request, block in self.blocks.items()} if self.blocks else {}
+        return BatchResponse(number, rows, took_s, refusals, outputs or [], self.notes, apart=apart, blocks=sizes)
 
     def add_note(self, request: int, note: str) -> None:
         if note and note not in self.notes.get(request, ""):

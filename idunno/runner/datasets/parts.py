@@ -11,9 +11,10 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument
-from idunno.formats import arrow_arrays, cells, forms, outputs, writers
-from idunno.formats.outputs import Form, Values, Vector
+from idunno.formats import arrow_arrays, cells, forms, writers
+from idunno.formats.outputs import Form, Vector
 from idunno.formats.table_builder import OutputMisfit, TableBuilder
+from idunno.formats.values import Values, values_of
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.jobs.datasets.pieces import GROUPED, Scoring
@@ -35,7 +36,7 @@ def outputs_of(count: int, found: Results) -> tuple[Form, Values]:
 def _stored_values(count: int, found: Results) -> Values:
     """The outputs of the rows without an error, as any job stores them."""
     good = count - len(found.errors)
-    return outputs.values_of(Block(0, good, output_columns(found.columns))) if good else []
+    return values_of(Block(0, good, output_columns(found.columns))) if good else []
 
 
 def stored_form(stored: Any) -> Form:

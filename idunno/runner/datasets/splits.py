@@ -7,7 +7,7 @@ import os
 from idunno.base.errors import InvalidArgument
 from idunno.ipc.control import Count, RowCount, Run, TaskResult
 from idunno.jobs.datasets.pieces import Scoring, options_of
-from idunno.models import plans
+from idunno.models import options, plans
 from idunno.models.plans import Plan
 from idunno.models.results import column_labels
 from idunno.models.signature import rules_of
@@ -42,7 +42,7 @@ class Splits:
     def run(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> TaskResult:
         reader = self._reader(model, request.path, scoring)
         part = None if request.skipped else PartEncoder(scoring, column_labels(model.signature))
-        encoder = part or BlockEncoder(columnar=True)
+        encoder = part or BlockEncoder(columnar=True, typed=options.decode(request.options).typed)
         task = Task(self._tasks, model, request, reader, observer)
         ran = task.run(encoder if scoring.spec.per_file else SpotChecks(encoder, task, model, reader))
         if (request.first, request.last) == (0, reader.count()):  # else poison rows are being searched

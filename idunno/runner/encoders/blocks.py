@@ -6,18 +6,19 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
-import msgspec
 import numpy as np
 
 from idunno.base.errors import ModelFailed
+from idunno.formats import typed_cells
+from idunno.formats.values import as_list
 from idunno.inputs.common.rows import RowId
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.results import Block, OutputColumn
-from idunno.models.signature import JSON
 from idunno.runner.encoders.json import ENCODE_ERRORS
+from idunno.runner.encoders.tensors import is_uniform
 from idunno.runner.interface.model import Results
-from idunno.runner.interface.outputs import Column, json_rows, to_json
+from idunno.runner.interface.outputs import Column, json_rows
 
 LINES_AT_ONCE: Final = 1024
 """Each output is briefly a Python value. More of them overflow the CPU cache."""
@@ -32,10 +33,10 @@ class Encoder(Protocol):
 
 
 class BlockEncoder:
-    """An Encoder."""
+    """The Encoder of stored results, and of those for a later stage. Its arguments are Options."""
 
-    def __init__(self, *, columnar: bool) -> None:
-        self._columnar, self._joiner = columnar, BlockJoiner()
+    def __init__(self, *, columnar: bool, typed: bool = False) -> None:
+        self._columnar, self._typed, self._joiner = columnar, typed, BlockJoiner()
 
     def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterator[bytes]:
         """`first`: the first row's number. `kept`: an Arrow table, or None. Raises ModelFailed."""
@@ -50,7 +51,7 @@ class BlockEncoder:
                 if not self._columnar:
                     yield results.json_lines(some, json_rows(columns), errors)
                     continue
-                outputs = output_columns(columns)
+                outputs = output_columns(columns, typed=self._typed)
                 block = Block(first + at, len(some), outputs, errors, [] if isinstance(some, range) else list(some))
                 yield from map(results.encode, self._joiner.add(block, None if kept is None else kept.slice(at, step)))
 
@@ -68,14 +69,16 @@ def _model_errors() -> Iterator[None]:
         raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
 
 
-def output_columns(columns: Mapping[str, Column]) -> list[OutputColumn]:
-    """Raises ModelFailed."""
+def output_columns(columns: Mapping[str, Column], *, typed: bool = False) -> list[OutputColumn]:
+    """The outputs of a block. `typed`: lists keep what JSON lacks. Raises ModelFailed."""
     with _model_errors():
-        return [_output(name, column) for name, column in columns.items()]
+        return [_output(name, column, typed) for name, column in columns.items()]
 
 
-def _output(name: str, column: Column) -> OutputColumn:
-    if isinstance(column, np.ndarray) and column.dtype.name in results.CODES and column.size:
-        data = column.astype(column.dtype.newbyteorder("<"), copy=False).tobytes()
-        return OutputColumn(name, column.dtype.name, list(column.shape[1:]), data)
-    return OutputColumn(name, JSON, [], msgspec.json.encode(column, enc_hook=to_json))
+def _output(name: str, column: Column, typed: bool) -> OutputColumn:
+    if typed and isinstance(column, list) and isinstance(column[0], np.ndarray | np.number) and is_uniform(column):
+        column = np.array(column)  # the rows of several calls
+    if isinstance(column, np.ndarray) and (kind := results.type_name(column.dtype)) in results.CODES and column.size:
+        data = column.astype(f"<{results.CODES[kind]}", copy=False).tobytes()
+        return OutputColumn(name, kind, list(column.shape[1:]), data)
+    return typed_cells.encode(name, as_list(column), typed=typed)

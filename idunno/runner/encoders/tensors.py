@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from functools import cache
 from itertools import accumulate, chain
 from typing import Any
 
 import msgspec
 import numpy as np
 
+from idunno.formats.typed_cells import to_json
 from idunno.inputs.common.rows import Array
 from idunno.ipc.inference import Output
+from idunno.models.results import type_name
 from idunno.models.signature import TensorSpec
 from idunno.runner.batching.one_call import in_signature_order
 from idunno.runner.batching.request_batch import Batch
-from idunno.runner.interface.outputs import Column, Columns, as_tensor, json_rows, to_json
+from idunno.runner.interface.outputs import Column, Columns, as_tensor, json_rows
 
 _encode_lines = msgspec.json.Encoder().encode_lines
 
@@ -91,25 +92,20 @@ def _kind(part: Any) -> object:
     return (part.shape, part.dtype) if isinstance(part, np.ndarray | np.generic) else None
 
 
-@cache
-def _wire_type(kind: np.dtype[Any]) -> tuple[str, np.dtype[Any]]:
-    """The name and the little-endian form of a type. numpy takes microseconds for each."""
-    return kind.name, kind.newbyteorder("<")
-
-
-def _is_uniform(parts: list[Any]) -> bool:
+def is_uniform(parts: list[Any]) -> bool:
+    """Whether these rows of an output form one array."""
     kinds = set(map(_kind, parts))
     return len(kinds) == 1 and None not in kinds
 
 
 def _depends_on_all_rows(column: Array | list[Any]) -> bool:
     """Whether some of the rows alone might be encoded with another type or shape."""
-    return not (isinstance(column, np.ndarray) or _is_uniform(column) or all(isinstance(one, dict) for one in column))
+    return not (isinstance(column, np.ndarray) or is_uniform(column) or all(isinstance(one, dict) for one in column))
 
 
 def encode_output(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
     """Encode an output from its rows. Without a uniform shape and type it becomes JSON."""
-    if not isinstance(column, np.ndarray) and _is_uniform(column):
+    if not isinstance(column, np.ndarray) and is_uniform(column):
         column = np.array(list(map(str, column)), object) if isinstance(column[0], str) else np.stack(column)
     column = as_tensor(column) if len(column) else column
     if not isinstance(column, np.ndarray):
@@ -117,8 +113,7 @@ def encode_output(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
         return Output(name, "json", [], len(content)), content
     shape = list(column.shape[1:])
     if column.dtype.kind in "biuf":
-        kind, little = _wire_type(column.dtype)
-        content = column.astype(little, copy=False).tobytes()
-        return Output(name, kind, shape, len(content)), content
+        content = column.astype(column.dtype.newbyteorder("<"), copy=False).tobytes()
+        return Output(name, type_name(column.dtype), shape, len(content)), content
     content = _encode_lines(column.reshape(len(column), math.prod(shape)).tolist())
     return Output(name, "text", shape, len(content)), content

@@ -67,6 +67,8 @@ class CallContext(msgspec.Struct, frozen=True):
     observer: Observer | None = None
     contributions: bool = False
     """Whether a BatchedModel adds them to the outputs: as tensors if `top_k` is false."""
+    typed: bool = False
+    """Internal: whether outputs such as dates become TypedCells, for an application."""
 
     def checkpoint(self) -> None:
         """Call this between two parts of a long computation. Raises Expired."""

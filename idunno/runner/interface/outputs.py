@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from idunno.base.errors import ModelFailed
+from idunno.formats.typed_cells import to_json
 from idunno.inputs.common.rows import Array
 from idunno.models.signature import JSON, TEXT, Signature, TensorSpec, row_size
 
@@ -90,17 +91,6 @@ def as_one(columns: Columns) -> Column:
 
 def _plain(column: list[Any]) -> list[Any]:
     return column if set(map(type, column)) <= {str, int, float, bool} else list(map(to_json, column))
-
-
-def to_json(value: Any) -> Any:
-    """A part of an output as a JSON value."""
-    if isinstance(value, np.ndarray | np.generic):
-        return value.tolist()
-    if isinstance(value, list):
-        return [to_json(item) for item in value]
-    if isinstance(value, dict):
-        return {key: to_json(item) for key, item in value.items()}
-    return value
 
 
 def as_tensor(column: Column) -> Column:

@@ -68,7 +68,8 @@ class Tasks:
         return replace(ran, more=more)
 
     def _run(self, model: BatchedModel, task: Run, observer: Observer | None) -> TaskResult:
-        if api := options.decode(task.options).api:
+        chosen = options.decode(task.options)
+        if api := chosen.api:
             handler, step_s = handler_of(model, api, model.context()), call_timeout_s(model.signature)
             return api_lines.LineRunner(handler, step_s, self.pause, self.slicer, self.in_thread).run(task)
         if task.rules and task.rules != rules_of(model.signature):
@@ -76,7 +77,7 @@ class Tasks:
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
         source = self.sources.open(task, model.signature, task.rules, plans.decode(task.plan))
-        encoder = BlockEncoder(columnar=options.decode(task.options).columnar)
+        encoder = BlockEncoder(columnar=chosen.columnar, typed=chosen.typed)
         return Task(self, model, task, source, None if task.only_timed else observer).run(encoder)
 
 
@@ -92,7 +93,13 @@ class Task:
         self._chunk_size = TaskChunkSize() if contributions else tasks.chunk_size  # they take far longer
         unit = Unit.ONE_CALL if self._plan.one_call else Unit.CHUNK
         self.context = CallContext(
-            model.signature, self._first_policy(), params, unit, observer=observer, contributions=contributions
+            model.signature,
+            self._first_policy(),
+            params,
+            unit,
+            observer=observer,
+            contributions=contributions,
+            typed=self._chosen.typed,
         )
 
     def run(self, encoder: Encoder) -> TaskResult:

@@ -2,25 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.inputs.common.rows import Bad
+from idunno.formats import typed_cells
+from idunno.formats.values import Values, as_columns, as_list, concatenate, take
+from idunno.inputs.common.rows import Array, Bad
 from idunno.ipc.control import Direct, Directed
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.jobs.pipeline import common_labels
 from idunno.models import options, results
 from idunno.models.results import Block
+from idunno.runner.encoders.blocks import output_columns
 from idunno.runner.interface.model import Results
 from idunno.runner.jobs.task_output import TaskOutput
 
+Blocks: TypeAlias = Iterator[tuple[Block, Results]]
+"""The blocks of a task without their outputs, each with the results of its rows."""
+
+
+class StageOutputs(NamedTuple):
+    """The outputs of some rows of a task."""
+
+    rows: Array  # their positions, ascending
+    values: Values
+
+    @staticmethod
+    def joined(parts: Sequence[StageOutputs]) -> StageOutputs:
+        if len(parts) < 2:
+            return parts[0] if parts else StageOutputs(np.arange(0), [])
+        rows = np.concatenate([part.rows for part in parts])
+        order = np.argsort(rows, kind="stable")
+        return StageOutputs(rows[order], take(concatenate([part.values for part in parts]), order))
+
+    def of(self, rows: Array) -> Values:
+        """The outputs of some of its rows."""
+        return self.values if len(rows) == len(self.rows) else take(self.values, np.searchsorted(self.rows, rows))
+
 
 class TaskRows:
-    """Only datasets need pyarrow, so it is imported for them."""
+    """The errors, versions and kept columns of a task's rows. Only datasets import pyarrow."""
 
     def __init__(self, request: Direct) -> None:
         self._request = request
@@ -29,17 +55,23 @@ class TaskRows:
         self.count = request.last - request.first
         self.errors: dict[int, str] = {}
         self.versions = np.zeros(self.count, np.int64)  # of the last model that each row went to
+        self._is_good = np.ones(self.count, bool)
         self._kept: list[Block] = []
 
-    def good(self, rows: Sequence[int]) -> list[int]:
-        return [row for row in rows if row not in self.errors] if self.errors else list(rows)
+    def good(self, rows: Array) -> Array:
+        """Those of the rows that have no error."""
+        return rows[self._is_good[rows]] if self.errors else rows
+
+    def fail(self, row: int, error: str) -> None:
+        self.errors[int(row)] = error
+        self._is_good[row] = False
 
     def keep_columns_of(self, blocks: Sequence[Block]) -> None:
         """The first call has the ids and kept columns of all rows, even of those that it skips."""
         self._kept = self._kept or [replace(block, outputs=[], errors={}) for block in blocks]
 
-    def finish(self, outputs: Mapping[int, bytes]) -> Directed:
-        """`outputs`: of the rows without an error. Raises ModelFailed, InvalidArgument, OSError."""
+    def finish(self, outputs: StageOutputs) -> Directed:
+        """Write the task's output. Raises ModelFailed, InvalidArgument, OSError."""
         request, blocks = self._request, self._blocks(outputs)
         done = Directed(0, None, len(self.errors), self.errors[min(self.errors)] if self.errors else "")
         if request.split is not None and request.is_sample:
@@ -49,23 +81,26 @@ class TaskRows:
                 out.write(content)
         return replace(done, size=out.size)
 
-    def _blocks(self, outputs: Mapping[int, bytes]) -> Iterator[Block]:
+    def _blocks(self, outputs: StageOutputs) -> Blocks:
         first = 0
         for kept in self._kept:
-            rows = range(first, first + kept.count)
-            block = results.of_values(self.first + first, [outputs[row] for row in self.good(rows)])
-            errors = {row - first: self.errors[row] for row in rows if row in self.errors}
-            yield replace(kept, first=block.first, outputs=block.outputs, errors=errors)
-            first = rows.stop
+            last = first + kept.count
+            start, stop = np.searchsorted(outputs.rows, (first, last))
+            columns = as_columns(_as_result(take(outputs.values, slice(start, stop)))) if start < stop else {}
+            errors = {at: self.errors[first + at] for at in np.flatnonzero(~self._is_good[first:last]).tolist()}
+            found = Results(columns, {at: Bad(error) for at, error in errors.items()})
+            yield replace(kept, first=self.first + first, errors=errors), found
+            first = last
 
-    def _stored(self, blocks: Iterator[Block]) -> Iterator[bytes]:
+    def _stored(self, blocks: Blocks) -> Iterator[bytes]:
+        whole = (replace(block, outputs=output_columns(found.columns)) for block, found in blocks)
         if options.decode(self._request.options).columnar:
             yield results.MAGIC
-            yield from map(results.encode, blocks)
+            yield from map(results.encode, whole)
         else:
-            yield from (lines for block in blocks for lines in results.lines(block))
+            yield from (lines for block in whole for lines in results.lines(block))
 
-    def _part(self, scoring: Scoring, blocks: Iterator[Block]) -> Iterator[bytes]:
+    def _part(self, scoring: Scoring, blocks: Blocks) -> Iterator[bytes]:
         import pyarrow as pa
 
         from idunno.runner.datasets.parts import PartEncoder
@@ -73,28 +108,35 @@ class TaskRows:
         pipeline = self._request.pipeline
         signatures = dict(zip(pipeline.steps, self._request.signatures, strict=True))
         encoder = PartEncoder(scoring, common_labels(signatures[step] for step in pipeline.labelling))
-        for block in blocks:
+        for block, found in blocks:
             try:
                 kept = pa.ipc.open_stream(block.kept).read_all() if block.kept else pa.table({})
                 kept.validate(full=True)
             except (pa.ArrowException, OSError) as error:
                 raise ModelFailed(f"{pipeline.where(1)}: the kept columns cannot be read: {error}") from error
             ids, at = block.ids or range(block.first, block.first + block.count), block.first - self.first
-            yield from encoder.add(at, ids, _results(block), kept, self.versions[at : at + block.count])
+            yield from encoder.add(at, ids, found, kept, self.versions[at : at + block.count])
         yield from encoder.finish()
         encoder.check_some_fit(self.count)
 
 
-def _results(block: Block) -> Results:
-    columns = {column.name: msgspec.json.decode(column.data) for column in block.outputs}
-    return Results(columns, {at: Bad(error) for at, error in block.errors.items()})
+def _as_result(values: Values) -> Values:
+    """The last stage's outputs in the types that an application's results have: those of JSON,
+    with 64-bit floats and infinities. NaN is a missing value, which has no type."""
+    if isinstance(values, dict):
+        return {key: _as_result(as_list(one) if isinstance(one, dict) else one) for key, one in values.items()}
+    if isinstance(values, np.ndarray) and not np.isnan(values).all():
+        return values.astype(np.float64, copy=False) if values.dtype.kind == "f" else values
+    data = typed_cells.encode_json(values)
+    cells: list[Any] = typed_cells.with_nulls(values, mark=True) if b"null" in data else msgspec.json.decode(data)
+    return cells
 
 
-def _sampled_form(scoring: Scoring, blocks: Iterator[Block]) -> object:
+def _sampled_form(scoring: Scoring, blocks: Blocks) -> object:
     from idunno.formats import outputs
     from idunno.runner.datasets.parts import outputs_of, stored_form
 
     form = stored_form(scoring.types.outputs)
-    for block in blocks:
-        form = outputs.merge(form, outputs_of(block.count, _results(block))[0])
+    for block, found in blocks:
+        form = outputs.merge(form, outputs_of(block.count, found)[0])
     return form

@@ -152,7 +152,7 @@ class Stages:
         if chosen.api:
             raise InvalidArgument(f"{self._pipeline.name} is an application, and the OpenAI API takes only models")
         for step, params in enumerate(self._reader_params(chosen.params)):
-            own = options.encode(replace(chosen, params=params, columnar=True))
+            own = options.encode(replace(chosen, params=params, columnar=True, typed=self._pipeline.is_typed))
             async with self._session(step) as session:
                 counts.append(await self._count(session, step, replace(file, options=own)))
         if len({count.queries for count in counts}) > 1:

@@ -91,9 +91,7 @@ def expected_cells(case, path, name):
 
 @pytest.mark.parametrize(("path", "way"), ROUTES)
 @pytest.mark.parametrize("name", CASES)
-def test_outputs_equal_the_librarys(paths, deployed, name, path, way, request):
-    if way == "staged" and name in ("trees", "numbers"):
-        request.applymarker(pytest.mark.xfail(reason="stages exchange JSON, which has no infinity"))
+def test_outputs_equal_the_librarys(paths, deployed, name, path, way):
     case = deployed(name)
     table, errors = getattr(paths, path)(case, name if way == "direct" else f"staged-{name}")
     for at, output in enumerate(case.expected.column_names, 1):

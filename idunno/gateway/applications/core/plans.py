@@ -19,6 +19,7 @@ import msgspec
 
 from idunno.features.canary.core.pairs import Pairs
 from idunno.gateway.applications.core.stage_rows import READ_BYTES_MAX
+from idunno.gateway.applications.core.typed_outputs import for_model
 from idunno.gateway.inference.core.packing import Packer, packer
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
 from idunno.ipc.prompts import draw
@@ -42,7 +43,8 @@ class VariantState:
         self._packer: Packer | None = None
 
     def packed(self, content: Body | PackedRows, route: ModelRoute | None) -> Body | PackedRows:
-        """The content packed by the signature of `route`, if it is plain rows of numbers."""
+        """The content as the model of `route` gets it: packed, if it is plain rows of numbers."""
+        content = for_model(content, route)
         if route is not self._route:
             self._route, self._packer = route, packer(route) if route is not None else None
         if self._packer is None or isinstance(content, PackedRows) or len(content.content) > READ_BYTES_MAX:

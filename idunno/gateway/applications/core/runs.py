@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import (
     Conflict,
     DeadlineExceeded,
@@ -36,8 +38,9 @@ from idunno.base.text import join_notes
 from idunno.features.accuracy.core.segments import OTHER_ROW
 from idunno.features.canary.core.pairs import Pairs
 from idunno.formats import ensembles
-from idunno.formats.stages import calls_all, choice, combine
-from idunno.gateway.applications.core import stage_rows
+from idunno.formats.stages import calls_all, choice, choice_key, combine
+from idunno.formats.values import Values, as_list
+from idunno.gateway.applications.core import stage_rows, typed_outputs
 from idunno.gateway.applications.core.contributions import predictions_in
 from idunno.gateway.applications.core.plans import Plan, StageState, VariantState
 from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
@@ -69,10 +72,11 @@ LATE_MAX: Final = 8
 SLO_MISSED: Final = "no answer came within the bound of"
 """Stored with durable responses and matched there, so it must not change."""
 UNAVAILABLE_ERRORS: Final = (DeadlineExceeded, NotFound, NotReady, Unavailable, Exhausted)
+NO_OUTPUTS: Final = Outputs(0)
 INVALID_ERRORS: Final = (InvalidArgument, DecodeError, TooLarge)
 
 
-class ApplicationResponse(Outputs, frozen=True):
+class ApplicationResponse(Outputs, frozen=True, kw_only=True):
     """The response of an application. Its version is that of the last model called."""
 
     variants: tuple[str, ...] = ()
@@ -201,7 +205,7 @@ class Run:
             return
         if plan.slo_s and not self._parent.is_background:
             self._timer = self.applications.later(plan.slo_s, self._on_slo_timeout)
-        self._begin_stage(())
+        self._begin_stage(NO_OUTPUTS)
 
     def cancel(self) -> None:
         """The response is no longer wanted."""
@@ -231,6 +235,9 @@ class Run:
             source = select(source, declared_by(routes))
         if self._contributions and self._stage == len(self.plan.stages) and not state.variant.shadow:
             source = with_contributions(source)
+        is_passed_on = self._stage < len(self.plan.stages) or self._parent.wants_blocks
+        if is_passed_on and routes and routes[0].is_typed and self._parent.values and not state.variant.shadow:
+            source = replace(source, options=options.with_typed(source.options))
         signature = routes[0].signature if routes else None
         if signature is None or not signature.parameters or not isinstance(source, Body):
             return source
@@ -266,18 +273,18 @@ class Run:
             self._variants[-len(self._requests) :] = [f"{one.model}@{one.served}" for one in self._requests]
             response = Outputs(self._requests[-1].served)
         try:
-            values = self._stage_outputs(stage, response)
+            outputs = self._stage_outputs(stage, response)
         except IdunnoError as error:
             self._end(self._stage_error(error, request if stage.mode == "split" else None))
             return
         if stage.shadows or self.plan.application.trial:
             self._plan_shadows(stage, request, response)
-        self._rows = len(values)
+        self._rows = len(outputs.values)
         if self._stage < len(self.plan.stages):
-            self._begin_stage(values)
+            self._begin_stage(outputs)
         else:
-            variants = tuple(self._variants)
-            self._end(ApplicationResponse(response.version, tuple(values), response.tensors, self.note, variants))
+            answer = response.version, outputs.values, response.tensors, self.note
+            self._end(ApplicationResponse(*answer, blocks=outputs.blocks, variants=tuple(self._variants)))
 
     def keep(self, request: _StageRequest, outputs: Outputs, *, is_shadow: bool) -> None:
         route = self.applications.backend.routes.get(request.model)
@@ -315,19 +322,19 @@ class Run:
         if self._contributions:
             check_stage_contributions(last.mode, last.output)
 
-    def _begin_stage(self, values: Sequence[bytes]) -> None:
-        """`values`: the outputs of the previous stage."""
+    def _begin_stage(self, before: Outputs) -> None:
+        """Call the models of the next stage. `before`: the outputs of the previous one."""
         stage = self.plan.stages[self._stage]
         self._stage += 1
         if stage.mode == "choose":
             try:
-                requests = self._choose_requests(stage, values)
+                requests = self._choose_requests(stage, before)
             except IdunnoError as error:
                 self._end(self._stage_error(error, None))
                 return
         else:
             if self._stage > 1:
-                self._input = stage_rows.as_input(values, self._input.options)
+                self._input = typed_outputs.as_input(before, self._input.options)
             state = stage.serving
             if stage.mode == "split" and len(state) > 1:
                 state = [self._next_ready(state)]
@@ -357,47 +364,41 @@ class Run:
             self.plan.pairs.unfit += 1
         return fits
 
-    def _choose_requests(self, stage: StageState, values: Sequence[bytes]) -> list[_StageRequest]:
-        """Raises ModelFailed, InvalidArgument."""
+    def _choose_requests(self, stage: StageState, before: Outputs) -> list[_StageRequest]:
+        """A request for each model that some rows select. Raises IdunnoError."""
         by_output = {one.variant.when: one for one in stage.serving}
         indices: dict[VariantState, list[int]] = {}
-        for index, value in enumerate(values):
-            indices.setdefault(by_output[choice(value, by_output)], []).append(index)
-        if len(indices) == 1:
-            return [_StageRequest(self, one, self._input, self._parent, at) for one, at in indices.items()]
-        rows = stage_rows.rows_of(self._input) if isinstance(self._input, Body) else None
-        if not indices or rows is None or len(rows) != len(values):
-            raise InvalidArgument(
-                "the rows go to different models: send them as a JSON list or JSON lines, or each alone"
-            )
-        return [
-            _StageRequest(self, one, stage_rows.as_input([rows[i] for i in at], self._input.options), self._parent, at)
-            for one, at in indices.items()
-        ]
+        for index, value in enumerate(as_list(typed_outputs.decode(before, only_nulls=True))):
+            indices.setdefault(by_output[choice(choice_key(value), by_output)], []).append(index)
+        inputs = [self._input] if len(indices) == 1 else stage_rows.divided(self._input, list(indices.values()))
+        routes = zip(indices.items(), inputs, strict=True)
+        return [_StageRequest(self, one, source, self._parent, at) for (one, at), source in routes]
 
-    def _stage_outputs(self, stage: StageState, last: Outputs) -> Sequence[bytes]:
-        """The stage's outputs, once all its models have responded. Raises ModelFailed."""
+    def _stage_outputs(self, stage: StageState, last: Outputs) -> Outputs:
+        """The stage's outputs, once all its models have responded. Raises IdunnoError."""
         for request in self._requests if self._stage > 1 else ():
             sent = len(request.indices) or self._rows
-            if len(request.row_outputs) != sent:
-                raise ModelFailed(f"{request.model} read {sent} rows as {len(request.row_outputs)}")
+            if len(request.outputs.values) != sent:
+                raise ModelFailed(f"{request.model} read {sent} rows as {len(request.outputs.values)}")
+        if len(self._requests) == 1 and not stage.output and not calls_all(stage.mode):
+            return last
+        responses = [request.outputs for request in self._requests]
         if calls_all(stage.mode):
-            return self._combined(stage)
-        values: Sequence[bytes] = last.values
-        if stage.mode == "choose":
-            indexed = sorted(pair for one in self._requests for pair in zip(one.indices, one.row_outputs, strict=True))
-            values = [value for _, value in indexed]
-        return combine(stage.mode, (), [values], stage.output)
+            return typed_outputs.encode(self._combined(stage, responses), responses)
+        routes = [request.indices for request in self._requests]
+        rows = stage_rows.merged(responses, routes) if len(routes) > 1 else typed_outputs.decode(last)
+        return typed_outputs.encode(combine(stage.mode, (), [rows], stage.output), responses)
 
-    def _combined(self, stage: StageState) -> Sequence[bytes]:
-        """Raises ModelFailed, TooLarge."""
-        outputs = [request.row_outputs for request in self._requests]
-        if stage.mode != "join" and sum(sum(map(len, rows)) for rows in outputs) > ENSEMBLE_BYTES_MAX:
+    def _combined(self, stage: StageState, responses: Sequence[Outputs]) -> Values:
+        """The join, vote or mean of the responses. Raises IdunnoError."""
+        is_ensemble = stage.mode != "join"
+        if is_ensemble and sum(sum(map(len, one.values)) for one in responses) > ENSEMBLE_BYTES_MAX:
             raise TooLarge(f"its models return more than {ENSEMBLE_BYTES_MAX >> 20} MiB: send fewer rows, or run a job")
         members = [
             ensembles.Member.of(str(request.state.variant), weight, request.route.signature if request.route else None)
             for request, weight in zip(self._requests, stage.weights, strict=True)
         ]
+        outputs = [typed_outputs.decode(response, only_nulls=is_ensemble) for response in responses]
         return combine(stage.mode, members, outputs, stage.output)
 
     def _plan_shadows(self, stage: StageState, request: _StageRequest, response: Outputs | None) -> None:
@@ -457,7 +458,8 @@ class Run:
         content = self._parent.content
         rows = self._rows or (stage_rows.estimate_rows(content) if isinstance(content, Body) else 1)
         self.plan.stats.defaults += 1
-        self._end(ApplicationResponse(0, (self.plan.default,) * rows, (), "", tuple(self._variants), why, is_late))
+        values = (self.plan.default,) * rows
+        self._end(ApplicationResponse(0, values, variants=tuple(self._variants), default=why, is_late=is_late))
 
     def _end(self, outcome: ApplicationResponse | IdunnoError) -> None:
         self.cancel()
@@ -478,7 +480,7 @@ class _StageRequest(InferenceRequest):
     """A stage's request to one of its models. `indices`: its rows' indices in a "choose"."""
 
     __slots__ = (
-        *("_began", "_parent", "_rollout", "_run", "_source", "indices", "is_late", "row_outputs", "seconds"),
+        *("_began", "_parent", "_rollout", "_run", "_source", "indices", "is_late", "outputs", "seconds"),
         *("_routes", "served", "state"),
     )
 
@@ -502,7 +504,7 @@ class _StageRequest(InferenceRequest):
         self._run, self._source, self._parent, self.state, self.indices = run, source, parent, state, indices
         self._began, self.seconds, self.is_late = run.applications.clock(), 0.0, False
         self._rollout: Run | None = None
-        self.row_outputs: Sequence[bytes] = ()
+        self.outputs = NO_OUTPUTS
         self.served = 0  # the version that has responded
         self._routes = run.applications.backend.routes.get(variant.model)
 
@@ -553,7 +555,7 @@ class _StageRequest(InferenceRequest):
         self.served = response.version
         if type(response) is not ApplicationResponse:  # else the rollout's own request has counted
             self._run.applications.health.succeeded(self, response.version, self.seconds)
-        self.row_outputs, self._parent.trip = response.values, self.trip
+        self.outputs, self._parent.trip = response, self.trip
         self._run.plan.late_requests -= self.is_late
         self._run.on_done(self, response)
 
@@ -563,8 +565,10 @@ class _StageRequest(InferenceRequest):
         is_abandoned = is_gone and run.plan.application.trial and self.version  # the canary was rolled back
         if is_abandoned:
             self.version = 0
-        if is_abandoned or (isinstance(error, Conflict) and self.content is not self._source):  # another one serves
-            self.content, self.finished = self._source, False
+        was_packed = isinstance(self.content, PackedRows) and self.content is not self._source
+        if is_abandoned or (isinstance(error, Conflict) and was_packed):  # another version serves
+            self.content = typed_outputs.for_model(self._source, run.applications.route(self.model, self.version))
+            self.finished = False
             self.submit(0)
             return
         self.state.stats.failed += 1

@@ -19,6 +19,7 @@ from idunno.gateway.inference.core.request import (
     Outputs,
     PackedRows,
     deadline_s,
+    parts_of,
 )
 from idunno.scheduler.api.applications import VariantStats
 
@@ -124,6 +125,4 @@ class Shadow(InferenceRequest):
         self._applications.shadow_bytes -= self._size()
 
     def _size(self) -> int:
-        source, response = self._source, self._response or Outputs(0)
-        parts = (source.content,) if isinstance(source, Body) else source.inputs
-        return sum(map(len, (*parts, *response.values, *(tensor.data for tensor in response.tensors))))
+        return sum(map(len, parts_of(self._source))) + (0 if self._response is None else self._response.size)

@@ -1,5 +1,5 @@
-# Transforms rows between an application's stages. A row's output is JSON, which is parsed no
-# further than necessary.
+"""Checks, divides and compares the rows of an application's request."""
+
 from __future__ import annotations
 
 import math
@@ -12,8 +12,11 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.formats import stages
+from idunno.formats.values import as_list
+from idunno.gateway.applications.core import typed_outputs
+from idunno.gateway.applications.core.typed_outputs import StageBody
 from idunno.gateway.inference.core.packing import STRUCT_CODES
-from idunno.gateway.inference.core.request import ROWS_MAX, Body, Outputs, Tensor
+from idunno.gateway.inference.core.request import ROWS_MAX, Body, Outputs, PackedRows, Tensor
 
 READ_BYTES_MAX: Final = 100 * 1024
 """Larger bodies are not parsed for a statistic or a default: that would block other requests."""
@@ -51,8 +54,24 @@ def check_type(body: Body, input_type: str) -> Body:
     return body
 
 
-def as_input(outputs: Sequence[bytes], options: bytes = b"") -> Body:
-    return Body(*stages.as_input(outputs), options)
+def divided(body: Body | PackedRows, routes: Sequence[Sequence[int]]) -> list[Body]:
+    """An input for each of these lists of rows. Raises IdunnoError."""
+    if type(body) is StageBody and routes:
+        typed = as_list(typed_outputs.decode(body.outputs))
+        parts = (typed_outputs.encode([typed[at] for at in route], [body.outputs]) for route in routes)
+        return [typed_outputs.as_input(part, body.options) for part in parts]
+    rows = rows_of(body) if isinstance(body, Body) else None
+    if not routes or rows is None or len(rows) != sum(map(len, routes)):
+        raise InvalidArgument("the rows go to different models: send them as a JSON list or JSON lines, or each alone")
+    return [Body(*stages.as_input([rows[at] for at in route]), body.options) for route in routes]
+
+
+def merged(responses: Sequence[Outputs], routes: Sequence[Sequence[int]]) -> list[Any]:
+    """The rows of the responses to `divided` inputs, in their first order. Raises IdunnoError."""
+    by_index: dict[int, Any] = {}
+    for response, route in zip(responses, routes, strict=True):
+        by_index.update(zip(route, as_list(typed_outputs.decode(response)), strict=True))
+    return [by_index[index] for index in sorted(by_index)]
 
 
 def rows_of(body: Body) -> list[bytes] | None:
@@ -80,10 +99,14 @@ def differences(one: Outputs, other: Outputs, part: str = "") -> list[str]:
     left, right = one.values or _as_rows(one.tensors), other.values or _as_rows(other.tensors)
     if part:
         try:
-            left, right = stages.select_part(left, part), stages.select_part(right, part)
+            left, right = _parts(left, part), _parts(right, part)
         except ModelFailed:
             return ["different"] * len(left)
     return list(map(difference, left, right)) if len(left) == len(right) else ["different"] * len(left)
+
+
+def _parts(rows: Sequence[bytes], name: str) -> list[bytes]:
+    return list(map(bytes, as_list(stages.select_part(list(map(msgspec.Raw, rows)), name))))
 
 
 def _as_rows(tensors: Sequence[Tensor]) -> list[bytes]:

@@ -119,7 +119,7 @@ class Cache:
             del self._in_flight[merged.key]
 
     def _store(self, merged: _MergedRequest, outputs: Outputs) -> None:
-        size = OVERHEAD_BYTES + sum(map(len, outputs.values)) + sum(len(one.data) for one in outputs.tensors)
+        size = OVERHEAD_BYTES + outputs.size
         if size > ENTRY_BYTES_MAX:
             return
         # A new version may have served it.

@@ -57,7 +57,7 @@ class SplitRequest:
         self._size = 0
 
     def on_part_done(self, index: int, outputs: Outputs) -> None:
-        self._size += sum(map(len, outputs.values)) + sum(len(tensor.data) for tensor in outputs.tensors)
+        self._size += outputs.size
         if self._size > RESPONSE_BYTES_MAX:
             self._results = []
             self.fail(TooLarge(f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {TOO_LARGE_HINT}"))
@@ -92,7 +92,8 @@ def _merge_outputs(results: Sequence[Outputs]) -> Outputs:
     values = tuple(value for outputs in results for value in outputs.values)
     tensors = tuple(map(_concatenate, zip(*(outputs.tensors for outputs in results), strict=True)))
     note = join_notes(*(outputs.note for outputs in results))
-    return Outputs(results[0].version, values, tensors, note)
+    blocks = b"".join(map(Outputs.as_blocks, results)) if any(outputs.blocks for outputs in results) else b""
+    return Outputs(results[0].version, values, tensors, note, blocks=blocks)
 
 
 def _concatenate(parts: Sequence[Tensor]) -> Tensor:

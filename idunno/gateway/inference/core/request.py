@@ -17,6 +17,7 @@ import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
 from idunno.ipc.inference import BatchRequest, Offer, StreamRequest, WebStep
+from idunno.models import results
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
@@ -106,6 +107,16 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
     """Set instead of `values` if the request wants tensors."""
     note: str = ""
     """A note for the client on how its input was read, or on a wait for the model to load."""
+    blocks: bytes = b""
+    """With the option `typed`: the rows as blocks (models/results.py), if JSON loses something."""
+
+    def as_blocks(self) -> bytes:
+        return self.blocks or results.encode(results.of_values(0, self.values))
+
+    @property
+    def size(self) -> int:
+        """The bytes of its rows."""
+        return sum(map(len, self.values)) + sum(len(tensor.data) for tensor in self.tensors) + len(self.blocks)
 
     @property
     def rows(self) -> int:
@@ -162,6 +173,8 @@ class InferenceRequest:
     is_background = False
     """No client waits for it. So an application's SLO and default do not apply, and its failure
     does not count for the circuit breaker."""
+    wants_blocks = False
+    """Its response can hold infinities, so an application keeps those of its last stage."""
     is_probe = False
     """The model has answered it before (health.py), so it is never poison."""
 
@@ -251,6 +264,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """Its answers may change, and its rows may have effects."""
     has_secrets: bool = False
     """Its answers may change with their values."""
+    is_typed: bool = False
+    """Its processes on all nodes read and write blocks between the stages of an application."""
 
     def of(self, version: int) -> ModelRoute | None:
         """The route of `version` (0: the serving version), or None if it is not served."""

@@ -1,5 +1,5 @@
-"""Applications in the Open Inference Protocol. Stages pass on rows of JSON, so tensors become rows
-before the first stage, and the rows of the last become tensors."""
+"""Applications in the Open Inference Protocol. Several models read their input, so tensors become
+rows before the first stage, and the rows of the last become tensors."""
 
 from __future__ import annotations
 
@@ -14,6 +14,9 @@ from msgspec.structs import replace
 
 from idunno.base.errors import TooLarge
 from idunno.base.text import join_notes
+from idunno.formats.typed_cells import with_nulls
+from idunno.formats.values import as_list
+from idunno.gateway.applications.core import typed_outputs
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.inference.core.request import Outputs, Tensor
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
@@ -45,7 +48,7 @@ def as_tensors(outputs: Outputs) -> Outputs:
     """A tensor for each field of the rows, or the one tensor `output`. Raises TooLarge."""
     if sum(map(len, outputs.values)) > BYTES_MAX:
         raise TooLarge(f"the application returns more than {BYTES_MAX >> 20} MiB: send fewer rows, or use /models/NAME")
-    rows = list(map(msgspec.json.decode, outputs.values))
+    rows = with_nulls(as_list(typed_outputs.decode(outputs, only_nulls=True)))
     columns = {"output": rows}
     if rows and all(type(row) is dict and row and row.keys() == rows[0].keys() for row in rows):
         columns = {name: [row[name] for row in rows] for name in rows[0]}

@@ -199,6 +199,7 @@ class TensorPrediction(HttpPrediction):
     __slots__ = ("_parsed", "json_size", "stated_version")
     json_size: int | None
     stated_version: str
+    wants_blocks = True
 
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body | None:
         """None: the request is too large to be read while others wait."""

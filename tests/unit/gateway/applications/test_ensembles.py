@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import pickle
 
 import numpy as np
@@ -12,7 +11,11 @@ import idunno
 from idunno.base.errors import Conflict, InvalidArgument, ModelFailed
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.coordinator.state_machine.schema.applications import check_modes
-from idunno.formats.ensembles import Member, combine
+from idunno.formats.ensembles import Member
+from idunno.formats.stages import combine
+from idunno.formats.values import as_list
+from idunno.runner.interface.outputs import as_tensor
+from idunno.runner.pipelines import array_ensembles
 from idunno.scheduler.api.applications import Application
 from idunno.scheduler.core.common.application_records import application_of, record_of
 
@@ -21,9 +24,22 @@ WEIGHTS = [None, [2, 1, 1], [0.1, 0.2, 0.3], [1 / 3, 0, 1 / 3]]
 
 
 def combined(mode, outputs, classes=None, weights=None, part=""):
+    """The result of a request, which a job must reach with arrays."""
     members = list(map(Member, "abc"[: len(outputs)], weights or [1.0] * 3, classes or [()] * 3))
-    rows = [[json.dumps(row).encode() for row in rows] for rows in outputs]
-    return list(map(json.loads, combine(mode, members, rows, part)))
+    try:
+        by_row = combine(mode, members, outputs, part)
+    except ModelFailed:
+        with pytest.raises(ModelFailed):
+            array_ensembles.combine(mode, members, list(map(as_arrays, outputs)), part)
+        raise
+    assert repr(as_list(array_ensembles.combine(mode, members, list(map(as_arrays, outputs)), part))) == repr(by_row)
+    return by_row
+
+
+def as_arrays(rows):
+    if all(type(row) is dict for row in rows):
+        return {key: as_tensor([row[key] for row in rows]) for key in rows[0]}
+    return as_tensor(rows)
 
 
 def classified(label, probabilities):
@@ -115,8 +131,8 @@ def test_classes_and_clusters_have_no_mean_but_whole_scores_have(tmp_path):
             (path := tmp_path / f"{name}.pkl").write_bytes(pickle.dumps(model.fit(ROWS, np.sign(ROWS[:, 0]) + first)))
             loaded = idunno.load(path)
             members.append(Member.of(name, 1, loaded.signature))
-            outputs.append([json.dumps(loaded.predict([[9, 0, 0]])[0]).encode()])
-        return json.loads(combine(mode, members, outputs)[0])
+            outputs.append([loaded.predict([[9, 0, 0]])[0]])
+        return combine(mode, members, outputs, "")[0]
 
     for model in (linear_model.RidgeClassifier(), cluster.KMeans(2)):
         with pytest.raises(ModelFailed, match="have no mean"):
