@@ -7,12 +7,13 @@ import signal
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
 import idunno
 from idunno.ipc.last_lines import LastLines
+from idunno.ipc.start_slots import StartSlots
 
 STACK_SIGNAL: Final = signal.SIGTERM
 """It makes a model's process print the stacks of its threads, and end."""
@@ -54,10 +55,20 @@ class _Process:
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process, self._lines = process, LastLines()
         assert process.stderr is not None
-        self._reading = asyncio.create_task(self._lines.read(process.stderr))
+        self._reading = [asyncio.create_task(self._lines.read(process.stderr))]
+
+    def hold_while_starting(self, held: AsyncExitStack) -> None:
+        """Release `held` when the process closes its standard output, or ends."""
+
+        async def hold() -> None:
+            async with held:
+                assert self._process.stdout is not None
+                await self._process.stdout.read()
+
+        self._reading.append(asyncio.create_task(hold()))
 
     async def ended(self) -> str:
-        await asyncio.wait([self._reading])
+        await asyncio.wait(self._reading)
         status = await self._process.wait()
         printed = self._lines.last()
         return ending(status) + (f"; it printed: {printed}" if printed else "")
@@ -69,13 +80,18 @@ class _Process:
         await self.ended()
 
 
-async def spawn_gateway(control: socket.socket) -> Child:
-    """Raises OSError."""
-    return await spawn("idunno.gateway.process", control)
+async def spawn_gateway(slots: StartSlots, control: socket.socket) -> Child:
+    """Start the gateway, and hold a slot until it has imported its modules. Raises OSError."""
+    async with AsyncExitStack() as held:
+        with control:
+            await held.enter_async_context(slots.slot())
+            process = await spawn("idunno.gateway.process", control, asyncio.subprocess.PIPE)
+        process.hold_while_starting(held.pop_all())
+    return process
 
 
-async def spawn(module: str, control: socket.socket) -> Child:
-    """Raises OSError."""
+async def spawn(module: str, control: socket.socket, stdout: int = asyncio.subprocess.DEVNULL) -> _Process:
+    """Start a process that runs `module`. Raises OSError."""
     try:
         process = await asyncio.create_subprocess_exec(
             sys.executable,
@@ -87,7 +103,7 @@ async def spawn(module: str, control: socket.socket) -> Child:
             pass_fds=(control.fileno(),),
             env=child_environment(os.environ),
             stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.DEVNULL,
+            stdout=stdout,
             stderr=asyncio.subprocess.PIPE,
             start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
         )

@@ -11,6 +11,7 @@ import secrets
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from secrets import token_bytes
 from ssl import SSLContext
@@ -33,6 +34,7 @@ from idunno.grep.ripgrep import CountLines, count_lines
 from idunno.ipc.packets import Pair, pair
 from idunno.ipc.spawn import Spawn as SpawnGateway
 from idunno.ipc.spawn import spawn_gateway
+from idunno.ipc.start_slots import StartSlots
 from idunno.jobs.store import External
 from idunno.models.hosted.devices import Gpu
 from idunno.node.directory.config import NodeConfig
@@ -170,6 +172,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         log_offload.close()
         offload.close()
 
+    start_slots = StartSlots(usable_cores())
     return Platform(
         identity=identity,
         boot=boot,
@@ -182,9 +185,9 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         now_ms=now_ms,
         steady_ms=steady_ms,
         rng=random.Random(secrets.randbits(256)),
-        spawn_runner=ChildFactory(sandboxes, channels),
+        spawn_runner=ChildFactory(sandboxes, channels, start_slots),
         sandboxes=sandboxes,
-        spawn_gateway=spawn_gateway,
+        spawn_gateway=partial(spawn_gateway, start_slots),
         stream_processes=RealProcesses(directory),
         external=TransferProcess(directory),
         channels=channels,

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import ast
+import importlib
 import re
 import subprocess
 import sys
@@ -12,9 +13,12 @@ from pathlib import Path
 
 import pytest
 
+import idunno
 from idunno.client.api import Cluster
 from idunno.client.connection.base import Base
 from idunno.client.files.files import Files
+from idunno.features import MOVED
+from idunno.jobs.pipeline import Pipeline
 from idunno.sdfs.client.file_calls import FileCalls
 
 pytestmark = pytest.mark.smoke  # the first test parses every source file
@@ -50,7 +54,9 @@ LAYER_OF_PART = {
     "cli": "cli",
 }
 """A part of a feature or a connector follows the rules of the package in whose process it runs.
-`api` and `core` are shared: every package may import them."""
+`api` and `core` are shared: every package outside ENGINE may import them."""
+ENGINE = {*ORDER[: ORDER.index("client")]} - {"runner"}
+"""These import no feature. The others assemble a process, with the features' parts for it."""
 FILES_MAX = 20
 
 PURE_FOLDERS = {"core", "state_machine"}
@@ -137,6 +143,24 @@ def test_imports_follow_the_order_of_packages_and_stay_in_their_process() -> Non
             if other is not None and (ORDER.index(other) > ORDER.index(own) or other in NEVER.get(own, ())):
                 wrong.append(f"{path.relative_to(TOP)} imports {module}")
     assert wrong == []
+
+
+def test_the_engine_imports_no_feature() -> None:
+    assert {"models", "coordinator", "sdfs", "ipc", "sandbox", "scheduler", "jobs", "worker"} <= ENGINE
+    paths = [path for package in ENGINE for path in (TOP / package).rglob("*.py")]
+    pluggable = tuple(f"idunno.{name}" for name in PLUGGABLE)
+    assert [(path, module) for path in paths for module in imports(path) if module.startswith(pluggable)] == []
+
+
+def test_moved_modules_keep_their_released_paths() -> None:
+    modules = {name: importlib.import_module(f"idunno.features.{name}") for name in MOVED}
+    assert modules["pipelines.api"].Pipeline is Pipeline
+    assert modules["pipelines.api"].GET_PIPELINE.name == "job.pipeline"
+    assert modules["gpus.core.devices"].Device is idunno.Device
+    assert modules["canary.api"].CanaryRule is idunno.CanaryRule
+    assert importlib.import_module("idunno.features.datasets.api").DatasetInfo is idunno.DatasetInfo
+    old = {module.__name__ for module in modules.values()}
+    assert [path for path in TOP.rglob("*.py") if old & set(imports(path))] == []
 
 
 def test_clients_use_only_promised_calls() -> None:

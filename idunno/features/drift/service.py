@@ -18,15 +18,16 @@ from typing import Final, NamedTuple
 import msgspec
 
 from idunno.base.disk import Disk
-from idunno.base.errors import Corrupt, DecodeError, IdunnoError, NotFound, PermissionDenied
+from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.api import Member, active
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.schema.commands import SINCE, SetReference
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
-from idunno.features.drift.api import QUALITY, Drift
+from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.features.drift.core import reference
 from idunno.features.drift.core.days import DAYS_KEPT, by_day, kept, report
 from idunno.features.drift.core.profile import Profile, by_column, columns_of, least, mark
@@ -34,7 +35,7 @@ from idunno.ipc.sample_page import sample_of
 from idunno.models.signature import Signature, rules_of
 from idunno.scheduler.api.calls import ByModel
 from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 
@@ -71,7 +72,7 @@ class DriftService:
     def __init__(
         self,
         boot: int,
-        machine: ClusterStateMachine,
+        cluster: Log,
         channels: ProcessChannels,
         disk: Disk,
         offload: Offload,
@@ -81,7 +82,8 @@ class DriftService:
         members: Callable[[], list[Member]],
         now_ms: Callable[[], int],
     ) -> None:
-        self._boot, self._machine, self._channels, self._disk, self._offload = boot, machine, channels, disk, offload
+        self._cluster, self._machine = cluster, cluster.machine
+        self._boot, self._channels, self._disk, self._offload = boot, channels, disk, offload
         self._peers, self._members, self._now_ms = peers, members, now_ms
         self._counted: dict[int, tuple[int, int]] = {}  # each channel's counts at the last read
         self._unsaved: deque[_Reading] = deque(maxlen=UNSAVED_MAX)
@@ -89,6 +91,7 @@ class DriftService:
         self.reported: Callable[[Drift], None] = lambda drift: None
         """Called with each report that this node builds."""
         server.register(QUALITY, self._drift)
+        server.register(SET_REFERENCE, self._set_reference)
         server.register(PROFILES, self._profiles)
 
     def start(self) -> None:
@@ -124,6 +127,16 @@ class DriftService:
         if not owns(self._machine, call.actor, record.model):
             raise PermissionDenied(f"only {record.owner} and admins may see the drift of model {record.model}")
         return await self.of_cluster(record.model)
+
+    async def _set_reference(self, call: Call[PutReference]) -> Empty:
+        request = call.request
+        if request.profile:
+            reference.decode(request.profile)  # every later report reads it
+        if (version := (await self._cluster.read(left_s(call))).roster.machine_version) < SINCE[SetReference]:
+            raise Conflict(f"state machine version {version} has no reference tables: run `idunno upgrade`")
+        command = SetReference(request.model, request.version, request.profile)
+        await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
+        return Empty()
 
     async def _ask(self, model: str, node: NodeId) -> list[Profile]:
         found = []

@@ -18,8 +18,6 @@ from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, awaits_example, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
-from idunno.features.drift.api import SET_REFERENCE, PutReference
-from idunno.features.drift.core import reference
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     CHECK_UNDEPLOY,
@@ -51,7 +49,7 @@ from idunno.scheduler.handlers.models import check_batch_size
 from idunno.scheduler.state.views import awaited_info, why_not_called
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
-_Change: TypeAlias = PutApplication | DeleteApplication | PromoteVersion | ConfigureModel | SetCanaryRule | PutReference
+_Change: TypeAlias = PutApplication | DeleteApplication | PromoteVersion | ConfigureModel | SetCanaryRule
 
 
 class ApplicationCalls:
@@ -67,7 +65,6 @@ class ApplicationCalls:
         registrar.register(CHECK_UNDEPLOY, self.check_undeploy)
         registrar.register(CONFIGURE, self.configure)
         registrar.register(SET_RULE, self.set_rule)
-        registrar.register(SET_REFERENCE, self.set_reference)
 
     async def set(self, call: Call[PutApplication]) -> Changed:
         request = call.request
@@ -154,22 +151,13 @@ class ApplicationCalls:
         await self._propose(c.SetRule(call.request.model, encode_rule(call.request.rule)), call)
         return Empty()
 
-    async def set_reference(self, call: Call[PutReference]) -> Empty:
-        request = call.request
-        if request.profile:
-            reference.decode(request.profile)  # every later report reads it
-        await self._propose(c.SetReference(request.model, request.version, request.profile), call)
-        return Empty()
-
     async def _propose(self, command: c.Command, call: Call[_Change]) -> Changed:
         since = c.SINCE[type(command)]
         if self._cluster.machine.roster.machine_version < since:  # nodes of older releases would stop at the command
             machine = await self._cluster.read(left_s(call))
             check_raised(machine)
             if (version := machine.roster.machine_version) < since:
-                raise Conflict(
-                    f"state machine version {version} has no rules or reference tables: run `idunno upgrade`"
-                )
+                raise Conflict(f"state machine version {version} has no rules: run `idunno upgrade`")
         request = call.request.request
         done, _ = await self._cluster.propose(command, actor=call.actor, request=request, timeout_s=left_s(call))
         return Changed(done.changed)

@@ -16,7 +16,7 @@ import logging
 import os
 import signal
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
@@ -61,6 +61,7 @@ from idunno.ipc.control import (
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
 from idunno.ipc.spawn import STACK_SIGNAL, ending
+from idunno.ipc.start_slots import StartSlots
 from idunno.models import model_toml
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.web import SHUTDOWN_S, WEB
@@ -114,12 +115,22 @@ A = TypeVar("A", Ready, Loaded, Surveyed, RowCount, TaskResult, Inspected, Sampl
 class ChildFactory:
     """Starts real child processes. The gateway reaches them by `channels`; None: no gateway."""
 
-    def __init__(self, sandboxes: Sandboxes, channels: ProcessChannels | None = None) -> None:
+    def __init__(
+        self, sandboxes: Sandboxes, channels: ProcessChannels | None = None, slots: StartSlots | None = None
+    ) -> None:
         self._sandboxes, self._channels = sandboxes, channels
+        self._slot = nullcontext if slots is None else slots.slot
 
     async def __call__(
         self, environment: str = "", network: Network | None = None, *, listens: bool = False, gpu: Gpu | None = None
     ) -> Runner:
+        try:
+            async with self._slot():
+                return await self._start(environment, network, listens, gpu)
+        except OSError as error:
+            raise ModelFailed(f"cannot start a model process: {reason(error)}") from error
+
+    async def _start(self, environment: str, network: Network | None, listens: bool, gpu: Gpu | None) -> Runner:
         channel: ProcessChannel | None = None
         try:
             channel = None if self._channels is None else ProcessChannel()
@@ -136,12 +147,10 @@ class ChildFactory:
                 read=network.read if network else (),
                 variables=network.variables if network else None,
             )
-        except BaseException as error:
+        except BaseException:
             if channel is not None:
                 channel.inherited()
                 channel.close()
-            if isinstance(error, OSError):
-                raise ModelFailed(f"cannot start a model process: {reason(error)}") from error
             raise
         if channel is not None:
             channel.inherited()

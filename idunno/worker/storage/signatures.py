@@ -7,13 +7,14 @@
 # same name and version is ignored.
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections.abc import Sequence
 from typing import Final, Protocol
 
 import msgspec
 
-from idunno.base.errors import Conflict, DecodeError, NotFound
+from idunno.base.errors import Conflict, DeadlineExceeded, DecodeError, NoQuorum, NotFound
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models import signature as signatures
 from idunno.models.signature import Signature
@@ -24,6 +25,7 @@ from idunno.sdfs.core.api import FileInfo, PutResponse
 
 STORE_S: Final = 300.0
 """To read or write a signature: long enough to wait out elections and restarts of nodes."""
+RETRY_S: Final = 1.0
 WRITES_MAX: Final = 5
 """A refused write has found another worker's signature. That vanishes before it is read only if the
 model is being redeployed repeatedly."""
@@ -49,6 +51,18 @@ class StoredSignature:
 
     async def read(self, timeout_s: float = STORE_S) -> Signature | None:
         """What is stored now. Raises IdunnoError."""
+        clock = asyncio.get_running_loop().time
+        deadline_s = clock() + timeout_s
+        while True:
+            try:
+                return await self._read(deadline_s - clock())
+            except (NoQuorum, DeadlineExceeded):
+                # The store gives up sooner, but a time without a leader must not fail a deploy.
+                if clock() + 2 * RETRY_S >= deadline_s:
+                    raise
+            await asyncio.sleep(RETRY_S)
+
+    async def _read(self, timeout_s: float) -> Signature | None:
         content = bytearray()
         try:
             self._version = (await self._store.get(self._name, appending_to(content), timeout_s=timeout_s)).version

@@ -65,7 +65,7 @@ class DashboardService:
         self._tasks = Tasks()
         self._drift = DriftService(
             platform.boot,
-            machine,
+            cluster,
             platform.channels,
             disk,
             platform.offload,

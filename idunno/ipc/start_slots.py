@@ -1,0 +1,69 @@
+"""Limits how many nodes of one machine start Python processes at the same time.
+
+A deploy makes every node start a gateway and a model process. If fifty nodes that share two cores
+did that at once, the leader would get too little CPU time to stay the leader.
+
+A slot is the name of an abstract Unix socket, so it is free again when its node dies. One slot
+covers all starts of a node, so a node that has a machine to itself never waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+log = logging.getLogger("idunno.node")
+
+SLOTS_MIN: Final = 4
+"""Three frozen nodes must not block the others."""
+WAIT_S: Final = 60.0
+"""After this long, a process starts without a slot."""
+POLL_S: Final = 0.1
+
+
+class StartSlots:
+    """One node's access to its machine's slots: one for each of the `cores`."""
+
+    def __init__(self, cores: int, name: str = "start") -> None:
+        self._names = [f"\0idunno/{name}/{os.getuid()}/{slot}" for slot in range(max(SLOTS_MIN, cores))]
+        self._slot: socket.socket | None = None
+        self._starts = 0
+
+    @asynccontextmanager
+    async def slot(self) -> AsyncIterator[None]:
+        """Wait for a slot, and hold it while a process imports its modules. Raises OSError."""
+        clock = asyncio.get_running_loop().time
+        deadline_s = clock() + WAIT_S
+        while self._slot is None and not self._take():
+            if clock() >= deadline_s:
+                log.warning("other nodes of this machine are still starting processes", extra={"waited_s": WAIT_S})
+                break
+            await asyncio.sleep(POLL_S)
+        self._starts += 1
+        try:
+            yield
+        finally:
+            self._starts -= 1
+            if not self._starts and self._slot is not None:
+                self._slot.close()
+                self._slot = None
+
+    def _take(self) -> bool:
+        """Bind a free name, if there is one."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as claim:
+            for name in self._names:
+                try:
+                    claim.bind(name)
+                except OSError as error:
+                    if error.errno != errno.EADDRINUSE:
+                        raise
+                else:
+                    self._slot = claim.dup()
+                    return True
+        return False
