@@ -42,6 +42,8 @@ FIRST_ROWS: Final = SAMPLE_ROWS[0]
 CAUTIOUS_ROWS: Final = 64
 FIRST_FILE_US: Final = 60_000
 """The time to which the runs on the first file grow."""
+OTHERS_NS: Final = 100_000_000
+"""The time for the rows of all other files."""
 SLOW_ROW_NS: Final = 2_000_000_000
 """If a row takes this long, no other file is tried."""
 
@@ -77,8 +79,8 @@ def _for_spark(field: Any) -> Any:
 
 
 class Sampler:
-    """A bad file is left out, and fails later by itself. `run` raises its error only if no file
-    is good."""
+    """The run of one Sample request. A bad file is left out, and fails later by itself. `run`
+    raises its error only if no file is good."""
 
     def __init__(self, tasks: Tasks, model: BatchedModel, request: Sample) -> None:
         self._tasks, self._model, self._request = tasks, model, request
@@ -159,7 +161,8 @@ class Sampler:
             self._tasks.in_thread(lambda: hold_to(reader, types, self._model.signature, spec.schema))
             self._good.append(reader)
             if self._plan is not None and self._findings.form != "null":
-                self._time_us(path, reader, self._plan, range(next(self._probe.sizes(reader.count()))))
+                rows = OTHERS_NS // (len(self._request.copies) - 1) // self._probe.row_ns
+                self._time_us(path, reader, self._plan, range(reader.count())[: max(1, rows)])
                 return
             count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
             counted = plan_source(self._model, count, reader, self._tasks.in_thread)

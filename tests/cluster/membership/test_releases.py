@@ -31,6 +31,10 @@ assert STATE_MACHINE_VERSION == 8, "a new machine version: PREVIOUS is another o
 
 ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
 MODEL = "import time\n\ndef predict(batch):\n    time.sleep(0.05)\n    return batch[:, 0] * 2\n"
+STAGES = {  # the first returns float32, which the second must get alike from both releases
+    "double": (MODEL, 'type = "float32"\ncolumns = ["x", "z"]'),
+    "third": ("def predict(batch: list):\n    return [value / 3 for value in batch]\n", ""),
+}
 DATASET = ("double", "sdfs:rows/", "--output", "sdfs:scores/")
 
 
@@ -199,6 +203,54 @@ def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path:
         (tmp_path / "broken.py").write_text("def predict(batch):\n    return batch[:, 7]\n")
         with idunno.connect(cluster.directory) as client, pytest.raises(idunno.ModelFailed):
             client.deploy("double", tmp_path / "broken.py", must_answer=True)
+
+
+def run_on(cluster: Mixed, model: str, source: Path, output: Path | None, workers: list[str]) -> object:
+    """The results of a job, or with `output` the parts of a dataset job. The first worker plans it
+    and runs some tasks, and the last one finishes it."""
+    with idunno.connect(cluster.directory, timeout_s=120) as client:
+        if output is None:
+            job = client.infer(model, source, keep="id", batch_size=15)
+        else:
+            job = client.infer(model, f"file://{source}", output=f"file://{output}/", keep="id", batch_size=15)
+        for worker in workers[:-1]:
+            advance(cluster, job.info().job, worker)
+        client.resume(workers[-1])
+        info = job.wait()
+        client.pause(workers[-1])
+        assert (info.state, info.done, info.errors) == ("success", ROWS, 1), info.reason
+        if output is None:
+            return list(job.results())
+        return {part.name: part.read_bytes() for part in output.glob("*.parquet")}
+
+
+def test_workers_of_both_releases_share_all_four_kinds_of_task(tmp_path: Path) -> None:
+    old, lake = old_release(tmp_path / "old", PREVIOUS_COMMIT), tmp_path.resolve() / "lake"
+    lake.mkdir()
+    source, outputs = lake / "rows.csv", (lake / f"out{number}" for number in itertools.count())
+    source.write_text("id,x,z\n" + "".join(f"c{row},{'oops' if row == 99 else row / 7},0\n" for row in range(ROWS)))
+
+    def run_all(*workers: str) -> list[object]:
+        kinds = [(model, output) for model in ("double", "chain") for output in (None, next(outputs))]
+        found = [run_on(cluster, model, source, output, list(workers)) for model, output in kinds]
+        assert all(found)
+        return found
+
+    with Mixed(3, old) as cluster:
+        for name, (code, settings) in STAGES.items():
+            (tmp_path / name).mkdir()
+            (tmp_path / name / "model.py").write_text(code)
+            (tmp_path / name / "model.toml").write_text(f"batch = true\n{settings}")
+            cluster.old_command("deploy", name, str(tmp_path / name), "--workers", "3")
+        cluster.old_command("app", "set", "chain", *STAGES)
+        cluster.old_command(*new_commands(lake)[0])
+        on_all_nodes(cluster, "pause")
+        expected = run_all("n3")
+        for upgraded, leaders, deposed in (("n1", ["n2", "n3"], TOP), ("n2", ["n1", "n2"], old)):
+            cluster.restart(upgraded, TOP)
+            cluster.led_by(leaders, deposed)
+            assert run_all("n1", "n3") == expected
+            assert run_all("n3", "n1") == expected
 
 
 def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path) -> None:
