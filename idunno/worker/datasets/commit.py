@@ -17,13 +17,12 @@ from idunno.jobs.datasets.inputs import select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.spec import DatasetReport
 from idunno.jobs.store import Entry
-from idunno.models.signature import Signature
 from idunno.worker.datasets.run import Run
 from idunno.worker.datasets.source import list_input
 from idunno.worker.storage import stored_files
 
 
-async def commit_run(run: Run, signature: Signature | None) -> CommitDataset:
+async def commit_run(run: Run) -> CommitDataset:
     offload, job = run.runs.offload, run.record.job
     await run.runs.confirm(run.lease)  # so that this node has the outcome of every split
     outcomes, output = await run.runs.outcomes(run.record), await _settled_output(run)
@@ -34,7 +33,7 @@ async def commit_run(run: Run, signature: Signature | None) -> CommitDataset:
     error = f"{len(failed):,} of the input's files failed: `idunno results {job}` names them" if failed else ""
     try:
         await offload(lambda: manifests.check_owns(manifest, run.spec.output, output.values()))
-        manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys(), signature)
+        manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys())
     except InvalidArgument as refusal:
         error = error or str(refusal)
     if error and SUCCESS in output:  # of an earlier attempt, or of a worker that was frozen
@@ -50,12 +49,12 @@ async def commit_run(run: Run, signature: Signature | None) -> CommitDataset:
     return CommitDataset(job, run.node, run.lease.task, msgspec.json.encode(report), error)
 
 
-async def check_gone(run: Run, names: Set[str], signature: Signature | None) -> None:
+async def check_gone(run: Run, names: Set[str]) -> None:
     """Raises InvalidArgument unless a second listing has inputs, but none of these."""
     if not names:
         return
     listing = await list_input(run.store, run.spec.input)
-    inputs = await run.runs.offload(lambda: select_inputs(listing, signature))
+    inputs = await run.runs.offload(lambda: select_inputs(listing, run.signature))
     if (back := next((file.name for file in inputs.files if file.name in names), None)) is not None:
         raise InvalidArgument(f"{back} was missing from the input, and is back: nothing was deleted; run again")
 
@@ -89,12 +88,12 @@ async def _planned_manifest(run: Run) -> Manifest:
 
 
 async def _delete_obsolete(
-    run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str], signature: Signature | None
+    run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str]
 ) -> tuple[Manifest, list[Entry]]:
     """After a failure, only what would leave the rows of a scored file there twice."""
     obsolete = outcome.obsolete_parts(manifest, delete=run.spec.delete and not failed)
     obsolete = [part for part in obsolete if failed.isdisjoint(file.name for file in part.inputs)]
-    await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs}, signature)
+    await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
     files = [output[name] for name in (*manifest.removed, *(part.name for part in obsolete)) if name in output]
     await run.output.delete(files)
     return outcome.without(manifest, obsolete), files

@@ -24,7 +24,6 @@ from idunno.jobs.datasets.planning import Planner, RunPlan
 from idunno.jobs.datasets.sizing import RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
-from idunno.models.signature import Signature
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
 from idunno.worker.datasets.run import Run
@@ -36,13 +35,13 @@ from idunno.worker.storage.signatures import digest
 OPENED_AT_ONCE: Final = 4
 
 
-async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample) -> PlanDataset:
+async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     spec, offload = run.spec, run.runs.offload
     listing, output = await list_input(run.store, spec.input), await run.output.files()
-    inputs = await offload(lambda: select_inputs(listing, signature))
+    inputs = await offload(lambda: select_inputs(listing, run.signature))
     if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument("each file of this input is one row, which has no columns: leave out --keep and --column")
-    source, last = run.source(inputs.folder, inputs.kind, signature), await _last_manifest(run, output)
+    source, last = run.source(inputs.folder, inputs.kind), await _last_manifest(run, output)
     model = _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
@@ -75,7 +74,7 @@ async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample)
     is_complete = SUCCESS in output and last is not None and not last.plan
     if spec.dry_run or (is_complete and not (plan.splits or plan.report.deleted or staged)):
         return done
-    await check_gone(run, planner.dropped, signature)
+    await check_gone(run, planner.dropped)
     await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
     await _store(run, inputs, plan, output.get(MANIFEST))
     rows = sum(split.rows for split in plan.splits)

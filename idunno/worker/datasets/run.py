@@ -133,7 +133,7 @@ class Run:
         plan = await self.runs.plan(self.lease.job, self.dataset.plan)
         return plan, plan.split(self.lease.task)
 
-    def source(self, folder: str, kind: Kind, signature: Signature | None) -> Source:
+    def source(self, folder: str, kind: Kind) -> Source:
         return Source(
-            self.store, folder, kind, signature, self.options, self.scratch, self.runs.inspectors, self._others
+            self.store, folder, kind, self.signature, self.options, self.scratch, self.runs.inspectors, self._others
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -56,8 +56,8 @@ class InputFile(msgspec.Struct, frozen=True):
 class ModelSession:
     """A task's use of a model's process, and of those that replace it if rows kill it."""
 
-    def __init__(self, host: ModelHost, processes: Processes, suspects: Sequence[int]) -> None:
-        self._host, self._processes, self._suspects = host, processes, suspects
+    def __init__(self, state: TaskState, host: ModelHost, processes: Processes) -> None:
+        self._state, self._host, self._processes = state, host, processes
 
     async def survey(self, request: Survey) -> list[tuple[int, int]] | None:
         runner = await self._processes.living()
@@ -95,10 +95,10 @@ class ModelSession:
         """Run the rows, and search for those that kill the process. `row_s`: as in InputFile.
         `offset`: what the lease's numbers of poison rows exceed the request's by."""
         processes, rows = self._processes, range(request.first, request.last)
-        processes.limit_s += min(CALLS_S, SLOWDOWN_MAX * row_s * len(rows))
+        processes.limit_s += min(CALLS_S, SLOWDOWN_MAX * row_s * self._state.times.queries)
         if plans.decode(request.plan).one_call:  # no row can be blamed, and its time predicts no other task's
             return await processes.run(request)
-        suspects = [row - offset for row in self._suspects if row - offset in rows]
+        suspects = [row - offset for row in self._state.lease.poison if row - offset in rows]
         result = await run_task(processes, request, suspects)
         new, runner = result.signature, processes.runner
         if new is not None and runner is not None and not await self._host.store_batching(new, runner):
@@ -124,7 +124,7 @@ async def open_session(
         state.computing_from_s = state.clock()
     done = False
     try:
-        yield ModelSession(host, processes, state.lease.poison)
+        yield ModelSession(state, host, processes)
         done = True
     except (asyncio.CancelledError, PoisonRows):
         done = True  # we stopped or killed the process, or a row did: the model did not crash by itself

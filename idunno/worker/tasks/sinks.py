@@ -94,4 +94,4 @@ class DatasetParts:
     async def commit(self) -> Report:
         """Check the parts of all splits, and write the manifest."""
         self._state.compute_without_slot()
-        return DATASET_TASK_DONE, DatasetTaskDone(await commit_run(self._run, self._run.signature)), b""
+        return DATASET_TASK_DONE, DatasetTaskDone(await commit_run(self._run)), b""

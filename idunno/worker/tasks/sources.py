@@ -91,7 +91,7 @@ class DatasetInput:
         self._state.compute_without_slot()
         return (
             DATASET_TASK_DONE,
-            DatasetTaskDone(await plan_run(self._run, self._run.signature, self._scorer.sample)),
+            DatasetTaskDone(await plan_run(self._run, self._scorer.sample)),
             b"",
         )
 
@@ -102,7 +102,7 @@ class DatasetInput:
         plan, split = await run.split()
         if split.error:
             raise InvalidArgument(split.error)
-        source = run.source(plan.folder, plan.kind, run.signature)
+        source = run.source(plan.folder, plan.kind)
         piece = source.piece(split.inputs, split.partition, split.span)
         scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version)
         async with run.scratch.file() as path:

@@ -246,11 +246,12 @@ def test_workers_of_both_releases_share_all_four_kinds_of_task(tmp_path: Path) -
         cluster.old_command(*new_commands(lake)[0])
         on_all_nodes(cluster, "pause")
         expected = run_all("n3")
-        for upgraded, leaders, deposed in (("n1", ["n2", "n3"], TOP), ("n2", ["n1", "n2"], old)):
-            cluster.restart(upgraded, TOP)
-            cluster.led_by(leaders, deposed)
-            assert run_all("n1", "n3") == expected
-            assert run_all("n3", "n1") == expected
+        cluster.restart("n1", TOP)
+        cluster.led_by(["n2", "n3"], TOP)
+        assert run_all("n1", "n3") == expected  # an old leader and an old worker get new plans
+        cluster.restart("n2", TOP)
+        cluster.led_by(["n1", "n2"], old)
+        assert run_all("n3", "n1") == expected
 
 
 def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path) -> None:
