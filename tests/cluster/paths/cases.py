@@ -107,4 +107,24 @@ def clashes(folder):
     return of_code(folder, "clashes", outputs, {"x": [1, 0, 2, 4, 16, 0]}, bad_rows=(1, 5))
 
 
-CASES = {make.__name__: make for make in (trees, numbers, texts, clashes)}
+def dtypes(folder):
+    """A model that works only with its columns' own types, which a JSON message does not have."""
+    times = pd.Series([None, *(datetime(2024, 3, 31, hour) for hour in range(5))])
+    rows = {
+        "small": np.arange(6, dtype=np.float32),
+        "large": pd.array([None, *KEYS[1:]], "Int64"),
+        "time": times,
+        "zoned": times.dt.tz_localize("UTC").dt.tz_convert("Europe/Berlin"),
+        "plan": pd.Categorical(["pro", "free", None, "team", "pro", "free"], ["team", "pro", "free"]),
+    }
+    outputs = """{
+        "third": batch.small / 3,
+        "previous": batch.large - 1,
+        "hour": batch.time.dt.strftime("%H"),
+        "local_hour": batch.zoned.dt.strftime("%H"),
+        "code": batch.plan.cat.codes.astype("int64"),
+    }"""
+    return of_code(folder, "dtypes", outputs, rows)
+
+
+CASES = {make.__name__: make for make in (trees, numbers, texts, clashes, dtypes)}

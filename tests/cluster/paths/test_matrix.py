@@ -25,6 +25,7 @@ IDENTITY = "import pandas as pd\ndef predict(batch: pd.DataFrame):\n    return b
 ONLINE = ("request", "stream")
 ROUTES = [(path, way) for path in (*ONLINE, "job", "dataset") for way in ("direct", "staged")] + [("load", "direct")]
 """A staged model follows an identity stage in an application."""
+CELLS = [(name, path, way) for name in CASES for path, way in ROUTES if (name, path) != ("dtypes", "stream")]
 WITHOUT_INFINITY = (*ONLINE, "load")
 """These paths return an infinite output as a missing value, as JSON does."""
 RENAMED = {
@@ -89,8 +90,7 @@ def expected_cells(case, path, name):
     return pytest.approx(cells, rel=1e-12) if name.startswith("probability") else cells
 
 
-@pytest.mark.parametrize(("path", "way"), ROUTES)
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize(("name", "path", "way"), CELLS)
 def test_outputs_equal_the_librarys(paths, deployed, name, path, way):
     case = deployed(name)
     table, errors = getattr(paths, path)(case, name if way == "direct" else f"staged-{name}")
