@@ -33,14 +33,12 @@ class AdminParts(Parts):
     def _make_services(self) -> None:
         """The administrative services."""
         platform, name = self.platform, self.config.name
-        ClockService(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
-        NetworkService(self.coordinator, self.server)
-        OwnerService(self.coordinator, self.server, self.schedules)
-        AuditService(self.coordinator, self.server, self.schedules.owners)
+        ClockService(self.context, self.clocks, self.membership)
+        NetworkService(self.context)
+        OwnerService(self.context, self.schedules)
+        AuditService(self.context, self.schedules.owners)
         BackupService(
-            self.coordinator,
-            self.peers,
-            self.server,
+            self.context,
             self.small,
             self.small_copies.fetch,
             ca_pem=platform.secrets.ca_pem,
@@ -50,22 +48,15 @@ class AdminParts(Parts):
         report = OwnReport(
             name, platform, self.driver, self.proofs, None if self.serving is None else self.serving.gateway
         )
-        self.health = HealthExchange(
-            report, self.driver, self.peers, self.server, self.membership.view, self.clocks.now_ms
-        )
+        self.health = HealthExchange(self.context, report)
         statuses = StatusService(
-            name,
-            self.machine,
-            self.driver,
+            self.context,
             self.membership,
             self.known,
-            self.peers,
-            self.server,
             files=self.files.leading,
             scheduler=self.scheduler,
             health=self.health,
             clones=self.clones.refused,
-            now_ms=self.clocks.now_ms,
             shortage=platform.shortage,
             clock_problem=self.clocks.problem,
             loop_late=self.loop_delay.counts,
@@ -75,19 +66,14 @@ class AdminParts(Parts):
             schedules=self.schedules,
         )
         delivery = Delivery(platform.identity.cluster, name, self.coordinator, self.secret_keys)
-        TargetService(self.coordinator, self.server, self.secret_keys, delivery)
-        self.notifier = Notifier(self.coordinator, delivery, statuses, self.membership, self.known, self.disk)
+        TargetService(self.context, self.secret_keys, delivery)
+        self.notifier = Notifier(self.context, delivery, statuses, self.known)
         if self.serving is not None:
             self.dashboard = DashboardService(
-                name,
+                self.context,
                 platform,
-                self.coordinator,
-                self.applier,
                 statuses,
                 self.serving,
-                self.peers,
-                self.server,
-                now_ms=self.clocks.now_ms,
                 task_times=self.agent.task_times,
                 usage=self.agent.model_usage,
                 blocks=self.blocks.__len__,
@@ -95,11 +81,7 @@ class AdminParts(Parts):
                 schedules=self.schedules,
             )
         DumpService(
-            name,
-            self.coordinator,
-            self.disk,
-            self.peers,
-            self.server,
+            self.context,
             others=lambda: {member.node: member.name for member in self.known.members() if member.node != self.me},
             sources={
                 "status": statuses.own_status,
@@ -115,36 +97,18 @@ class AdminParts(Parts):
         )
 
     def _make_diagnosis(self) -> None:
-        platform, members = self.platform, self.membership.view
+        platform = self.platform
         self.traces = TraceService(
-            self.config.name,
-            self.server,
-            self.peers,
-            members,
-            self.machine,
-            read=self.coordinator.read,
+            self.context,
             tasks=self.agent.task_times,
             requests=None if self.serving is None else self.serving.stats.requests,
-            now_ms=platform.now_ms,
         )
         if (examine := platform.examine) is not None:
             self.membership.overhear = DoctorService(
-                self.server,
-                self.peers,
-                members,
-                self.me,
+                self.context,
                 examine=lambda: platform.offload(examine),
-                roster=lambda: self.machine.roster,
-                now_ms=platform.now_ms,
-                random_bytes=platform.random_bytes,
                 probe_http=None if self.serving is None else self.serving.probe,
             ).on_datagram
             GpuChecks(
-                self.config.name,
-                platform.discovered,
-                platform.spawn_runner,
-                self.peers,
-                self.server,
-                live_nodes=lambda: [member.node for member in members() if member.state in ("active", "suspicious")],
-                unconfined=self.user_code.of_models.unconfined,
+                self.context, platform.discovered, platform.spawn_runner, unconfined=self.user_code.of_models.unconfined
             )

@@ -64,6 +64,7 @@ from idunno.node.services.model_setups import ModelSetups
 from idunno.node.services.user_code import UserCode
 from idunno.node.services.worker_check import WorkerCheck
 from idunno.node.system.clocks import Clocks
+from idunno.node.system.context import NodeContext
 from idunno.node.system.loop_delay import LoopDelay
 from idunno.sandbox.host.memory_guard import reserve_of
 from idunno.scheduler.core.common.config import SchedulerConfig
@@ -232,6 +233,26 @@ class Parts:
             lambda: asyncio.get_running_loop().time(),
         )
         stored = FileClient(lambda: self.local, offload=platform.offload, rng=rng)
+        self.context = NodeContext(
+            id=me,
+            name=config.name,
+            boot=self.boot,
+            cluster=self.coordinator,
+            driver=self.driver,
+            machine=self.machine,
+            applier=applier,
+            members=self.membership.view,
+            peers=self.peers,
+            server=self.server,
+            files=stored,
+            channels=platform.channels,
+            disk=self.disk,
+            offload=platform.offload,
+            now_ms=self.clocks.now_ms,
+            wall_ms=platform.now_ms,
+            rng=rng,
+            random_bytes=platform.random_bytes,
+        )
         self.scheduler = SchedulerService(
             self.coordinator,
             self.server,
@@ -246,29 +267,14 @@ class Parts:
             checked_labels(config.labels), config.cores or platform.cores, platform.memory_bytes, devices
         )
         self.user_code = UserCode(
-            me,
-            self.boot,
-            config,
-            self.coordinator,
-            applier,
-            self.peers,
-            self.server,
-            sandboxes=platform.sandboxes,
-            files=stored,
-            cores=config.cores or platform.cores,
+            self.context, config, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
         )
-        replays = ReplayService(
-            self.coordinator, platform.channels, stored, self.peers, self.server, self.membership.view
-        )
-        ModelLogService(
-            self.coordinator, platform.channels, self.peers, self.server, self.membership.view, platform.now_ms
-        )
-        serve_parts(self.machine, platform.channels, self.peers, self.server)
+        replays = ReplayService(self.context)
+        ModelLogService(self.context)
+        serve_parts(self.context)
         self._make_datasets(stored)
-        self.secret_keys = KeyRing(me, self.machine, self.disk, self.peers, self.server, platform.random_bytes)
-        secrets = SecretService(
-            me, self.coordinator, applier, self.peers, self.server, self.secret_keys, lambda *key: self.agent.host(*key)
-        )
+        self.secret_keys = KeyRing(self.context)
+        secrets = SecretService(self.context, self.secret_keys, lambda *key: self.agent.host(*key))
         self.agent: Agent = Agent(
             me,
             self.boot,
@@ -308,52 +314,32 @@ class Parts:
                 self.agent.on_call_changed()
 
         applier.subscribe(follow_on_call, ApplicationChanged, ModelChanged)
-        ExampleService(me, self.machine, self.peers, self.server, self.agent.host)
-        DeviceUses(config.name, self.machine, self.peers, self.server, self.agent.host)
+        ExampleService(self.context, self.agent.host)
+        DeviceUses(self.context, self.agent.host)
         self.proofs = Proofs(me, self.coordinator, self.agent)
-        ModelSetups(config.name, self.coordinator, self.peers, self.server, self.proofs)
+        ModelSetups(self.context, self.proofs)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None
         if platform.spawn_gateway is not None:
-            self.requests = DurableRequests(me, self.coordinator, applier, self.peers.to(me), stored)
-            self.batches = BatchService(me, self.coordinator, stored, self.server)
+            self.requests = DurableRequests(self.context, self.peers.to(me))
+            self.batches = BatchService(self.context)
             self.server.register(STOP_NODE, self._on_exit)
             self.serving = Serving(
-                me,
+                self.context,
                 config,
-                self.machine,
-                applier,
-                self.peers,
-                self.server,
-                cluster=self.coordinator,
-                channels=platform.channels,
                 spawn=platform.spawn_gateway,
                 pair=platform.packet_pair,
                 wake=self.agent.wake,
                 on_demand=self.agent.report_demand,
-                certificate=HttpCertificate(
-                    me, held, lambda: self.keys.ca_key_pem, self.known, self.disk, self.peers, self.server
-                ),
+                certificate=HttpCertificate(self.context, held, lambda: self.keys.ca_key_pem, self.known),
                 key=platform.key_path,
                 store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),
             )
-            self.accuracy = AccuracyService(
-                me,
-                self.coordinator,
-                applier,
-                self.serving,
-                self.peers,
-                self.server,
-                files=stored,
-                offload=platform.offload,
-                rng=rng,
-            )
-            WorkerCheck(self.coordinator, self.peers, self.server)
-            self.canaries = CanaryService(me, self.coordinator, self.peers, self.server, self.serving.take_pairs, rng)
+            self.accuracy = AccuracyService(self.context, self.serving)
+            WorkerCheck(self.context)
+            self.canaries = CanaryService(self.context, self.serving.take_pairs)
         if (processes := platform.stream_processes) is not None:
-            self.streams = StreamService(
-                me, self.boot, self.coordinator, applier, self.peers, self.server, files=stored, processes=processes
-            )
+            self.streams = StreamService(self.context, processes=processes)
         GrepService(
             self.server,
             self.peers,
@@ -377,30 +363,13 @@ class Parts:
     def _make_datasets(self, files: FileClient) -> None:
         platform, coordinator = self.platform, self.coordinator
         offload, rng = platform.offload, platform.rng
-        self.locations = LocationService(
-            self.me,
-            coordinator,
-            self.peers,
-            self.server,
-            disk=self.disk,
-            offload=offload,
-            rng=rng,
-            external=platform.external,
-        )
+        self.locations = LocationService(self.context, external=platform.external)
         inspectors = Inspectors(Inspector(platform.spawn_runner), Inspector(platform.spawn_runner))
         self._runs = Runs(
             coordinator=coordinator, stores=self.locations, files=files, inspectors=inspectors, offload=offload, rng=rng
         )
         self.datasets = DatasetService(self._runs, self.server)
-        self.schedules = ScheduleService(
-            self.me,
-            coordinator,
-            self.applier,
-            self.server,
-            files=files,
-            now_ms=self.clocks.now_ms,
-            datasets=self.datasets,
-        )
+        self.schedules = ScheduleService(self.context, datasets=self.datasets)
 
     def _make_files(self) -> None:
         sdfs = SdfsConfig(

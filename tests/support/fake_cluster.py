@@ -22,6 +22,7 @@ from idunno.features.drift import api as quality
 from idunno.features.streams import api as streams
 from idunno.features.training import api as training
 from idunno.grep import messages as grep
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api import applications, canary
 from idunno.scheduler.api import calls as scheduler
 from idunno.sdfs.core import api as sdfs
@@ -495,3 +496,9 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
 ]
 
 __all__ = ["FakeCluster", "World", "job_info", "model"]
+
+
+def node_context(**parts: Any) -> NodeContext:
+    """The context of a service under test. Parts that are not given are the cluster's, or None."""
+    shared = {name: getattr(parts.get("cluster"), name, None) for name in ("machine", "now_ms", "driver")}
+    return NodeContext(**dict.fromkeys(NodeContext.__slots__) | shared | parts)

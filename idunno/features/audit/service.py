@@ -15,7 +15,8 @@ from idunno.coordinator.state_machine.schema.team_commands import RecordChange
 from idunno.coordinator.state_machine.state.audit_log import TEXT_MAX
 from idunno.features.audit.api import AUDIT, PAGE_ENTRIES, AuditEntry, AuditPage, AuditQuery
 from idunno.features.audit.core import search
-from idunno.wire.calls import Call, Registrar, left_s
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, left_s
 
 log = logging.getLogger("idunno.audit")
 
@@ -43,15 +44,15 @@ async def record_export(cluster: Log, call: Call[Any], action: str) -> None:
 
 
 class AuditService:
-    def __init__(
-        self, cluster: Log, server: Registrar, schedule_owners: Callable[[], Awaitable[Mapping[str, str]]]
-    ) -> None:
-        self._cluster = cluster
+    """Serves the audit log."""
+
+    def __init__(self, node: NodeContext, schedule_owners: Callable[[], Awaitable[Mapping[str, str]]]) -> None:
+        self._node = node
         self._schedule_owners = schedule_owners
-        server.register(AUDIT, self._list)
+        node.server.register(AUDIT, self._list)
 
     async def _list(self, call: Call[AuditQuery]) -> AuditPage:
-        machine = await self._cluster.read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         if machine.roster.machine_version < (since := SINCE[RecordChange]):
             raise Conflict(f"the audit log starts with state machine version {since}: run `idunno upgrade`")
         entries: list[AuditEntry] = []

@@ -17,9 +17,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, NotFound
-from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CancelJob, Command, ForgetJob, RemoveOrphan, SubmitJob
 from idunno.coordinator.state_machine.schema.records import JobRecord
@@ -31,9 +29,10 @@ from idunno.features.batches.api import Batch, ById, FileObject, FileSource, Lis
 from idunno.features.batches.core import names, views
 from idunno.features.batches.core.names import BATCH, FILE
 from idunno.models import options
-from idunno.sdfs.client.file_client import FileClient, appending_to, source_of
+from idunno.node.system.context import NodeContext
+from idunno.sdfs.client.file_client import appending_to, source_of
 from idunno.sdfs.core.batch_records import Record, record_at, record_beside
-from idunno.wire.calls import Actor, Call, Empty, Registrar, Role, left_s
+from idunno.wire.calls import Actor, Call, Empty, Role, left_s
 
 log = logging.getLogger("idunno.scheduler")
 
@@ -51,17 +50,19 @@ T = TypeVar("T")
 
 
 class BatchService:
-    def __init__(self, me: NodeId, cluster: Coordination, files: FileClient, registrar: Registrar) -> None:
-        self._me, self._cluster, self._files = Actor(me, Role.NODE), cluster, files
+    """Serves the files and batches of the OpenAI Batch API."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node, self._me = node, Actor(node.id, Role.NODE)
         self._tasks, self._is_stopped = Tasks(), False
-        registrar.register(api.ADD_FILE, self.add_file)
-        registrar.register(api.GET_FILE, self.get_file)
-        registrar.register(api.FILES, self.files)
-        registrar.register(api.DELETE_FILE, self.delete_file)
-        registrar.register(api.CREATE, self.create)
-        registrar.register(api.GET_BATCH, self.get_batch)
-        registrar.register(api.BATCHES, self.batches)
-        registrar.register(api.CANCEL_BATCH, self.cancel)
+        node.server.register(api.ADD_FILE, self.add_file)
+        node.server.register(api.GET_FILE, self.get_file)
+        node.server.register(api.FILES, self.files)
+        node.server.register(api.DELETE_FILE, self.delete_file)
+        node.server.register(api.CREATE, self.create)
+        node.server.register(api.GET_BATCH, self.get_batch)
+        node.server.register(api.BATCHES, self.batches)
+        node.server.register(api.CANCEL_BATCH, self.cancel)
 
     # -- files -------------------------------------------------------------------------------------
 
@@ -74,7 +75,7 @@ class BatchService:
         if content.owner != user:
             raise _no_file(upload.id)
         if record_beside(machine.namespace, name) is None:
-            await record_change(self._cluster, call, "upload.add", upload.id)
+            await record_change(self._node.cluster, call, "upload.add", upload.id)
             kept_ms = min(KEPT_MS, 1000 * max(0, upload.kept_s))
             await self._write(names.record_name(user, upload.id, content.created_ms, kept_ms), upload)
         record = self._record(user, upload.id)
@@ -97,7 +98,7 @@ class BatchService:
         if not job.input_small:
             return msgspec.structs.replace(source, input_blocks=job.input_blocks)
         content = bytearray()  # users cannot fetch a small content by its block
-        await self._files.fetch(
+        await self._node.files.fetch(
             job.input_blocks, appending_to(content), what=f"the input of job {job.job}", timeout_s=left_s(call)
         )
         return msgspec.structs.replace(source, input_content=bytes(content))
@@ -126,7 +127,7 @@ class BatchService:
     async def delete_file(self, call: Call[ById]) -> Empty:
         machine, user = await self._read(call), call.actor.name
         found = self._find_file(user, call.request.id)
-        await record_change(self._cluster, call, "upload.delete", call.request.id)
+        await record_change(self._node.cluster, call, "upload.delete", call.request.id)
         if isinstance(found, Record):  # the content goes last, so that no file is without it
             for name in reversed(machine.namespace.below(found.name.rpartition("/")[0] + "/")):
                 if (stored := machine.namespace.find(name)) is not None:
@@ -142,12 +143,12 @@ class BatchService:
         if digits and not kind and (record := self._record(user, file)) is not None:
             return record
         job = self._job(user, digits)
-        if job is None or kind not in views.result_kinds(self._cluster.machine, job, self._now_ms()):
+        if job is None or kind not in views.result_kinds(self._node.machine, job, self._now_ms()):
             raise _no_file(file)
         return job, kind
 
     async def _upload(self, user: str, record: Record) -> FileSource:
-        upload, machine = await self._content(record, Upload), self._cluster.machine
+        upload, machine = await self._content(record, Upload), self._node.machine
         name = names.content_name(user, record.id)
         size = machine.namespace.version(name, upload.version).size
         expires_s = time_after(machine.leaps, record.created_ms, record.kept_ms) // 1000
@@ -171,7 +172,7 @@ class BatchService:
         else:
             name, version = names.content_name(user, source.id), (await self._content(source, Upload)).version
             command = SubmitJob(new.job, new.model, name, version, "jsonl", options=chosen)
-            await self._cluster.propose(command, actor=call.actor, request=new.job, timeout_s=left_s(call))
+            await self._node.cluster.propose(command, actor=call.actor, request=new.job, timeout_s=left_s(call))
             await self._read(call)
         try:
             return await self._batch(user, BATCH + new.job)
@@ -198,7 +199,7 @@ class BatchService:
 
     async def cancel(self, call: Call[ById]) -> Batch:
         if (batch := await self.get_batch(call)).status in ("validating", "in_progress"):
-            await self._cluster.propose(
+            await self._node.cluster.propose(
                 CancelJob(batch.id.removeprefix(BATCH)), actor=call.actor, request=batch.id, timeout_s=left_s(call)
             )
             batch = await self.get_batch(call)
@@ -209,7 +210,7 @@ class BatchService:
     async def _batch(self, user: str, batch: str) -> Batch:
         digits, _ = names.parse_id(batch, BATCH)
         if (job := self._job(user, digits)) is not None:
-            return views.batch_of(self._cluster.machine, job)
+            return views.batch_of(self._node.machine, job)
         if digits and (record := self._record(user, batch)) is not None:
             return await self._content(record, Batch)
         raise NotFound(f"there is no batch {batch[:80]!r}: GET /v1/batches lists yours")
@@ -235,7 +236,7 @@ class BatchService:
 
     async def look(self, *, at_all_jobs: bool) -> None:
         """End the batches whose window has ended, and free results that are gone."""
-        machine = await self._cluster.read(STEP_S)
+        machine = await self._node.cluster.read(STEP_S)
         before_ms = machine.since(views.WINDOW_MS, self._now_ms())
         for job in [job for job in machine.ledger.unfinished() if job.submitted_ms <= before_ms]:
             if views.options_of(job) is not None:
@@ -246,7 +247,7 @@ class BatchService:
 
     async def _retire_if_due(self, job: JobRecord) -> None:
         """Once no result file is left, a record replaces the job and all that it holds."""
-        machine, now_ms = self._cluster.machine, self._now_ms()
+        machine, now_ms = self._node.machine, self._now_ms()
         if (
             job.state not in FINISHED
             or machine.ledger.find(job.job) is None
@@ -263,21 +264,21 @@ class BatchService:
 
     async def _read(self, call: Call[Any]) -> ClusterStateMachine:
         """The leader of an earlier release would remove uploads after a day, as orphans."""
-        machine = await self._cluster.read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         if machine.roster.machine_version < 6:
             raise Conflict("files and batches need state machine version 6: `idunno upgrade` raises it")
         return machine
 
     def _now_ms(self) -> int:
-        return max(self._cluster.machine.now_ms, self._cluster.now_ms())
+        return max(self._node.machine.now_ms, self._node.now_ms())
 
     def _job(self, user: str, job: str) -> JobRecord | None:
-        found = self._cluster.machine.ledger.find(job)
+        found = self._node.machine.ledger.find(job)
         return found if found is not None and found.client == user and views.options_of(found) else None
 
     async def _jobs(self, user: str | None) -> AsyncIterator[JobRecord]:
-        for at, name in enumerate(self._cluster.machine.ledger.newest(JOBS_MAX, user), 1):
-            job = self._cluster.machine.ledger.find(name)
+        for at, name in enumerate(self._node.machine.ledger.newest(JOBS_MAX, user), 1):
+            job = self._node.machine.ledger.find(name)
             if job is not None and views.options_of(job) and names.parse_id(BATCH + name, BATCH)[0]:
                 yield job
             if at % SLICE == 0:
@@ -285,14 +286,14 @@ class BatchService:
 
     def _record(self, user: str, id_: str) -> Record | None:
         """None also if it has expired, although it is not removed yet."""
-        machine = self._cluster.machine
+        machine = self._node.machine
         record = record_beside(machine.namespace, names.content_name(user, id_))
         return record if record and record.written_ms > machine.since(record.kept_ms, self._now_ms()) else None
 
     async def _records(self, user: str, prefix: str) -> AsyncIterator[Record]:
         after, more = "", True
         while more:
-            namespace = self._cluster.machine.namespace
+            namespace = self._node.machine.namespace
             found, more = namespace.names(names.of_user(user) + prefix, after, SLICE)
             for name in found:
                 if (record := record_at(namespace, name)) and record == self._record(user, record.id):
@@ -302,16 +303,16 @@ class BatchService:
 
     async def _content(self, record: Record, kind: type[T]) -> T:
         content = bytearray()
-        await self._files.get(record.name, appending_to(content), timeout_s=STEP_S)
+        await self._node.files.get(record.name, appending_to(content), timeout_s=STEP_S)
         return msgspec.json.decode(content, type=kind)
 
     async def _write(self, name: str, record: Upload | Batch | None) -> None:
         content = b"" if record is None else msgspec.json.encode(record)
-        await self._files.put(source_of(content), name, size=len(content), system=True, timeout_s=STEP_S)
-        await self._cluster.read(STEP_S)
+        await self._node.files.put(source_of(content), name, size=len(content), system=True, timeout_s=STEP_S)
+        await self._node.cluster.read(STEP_S)
 
     async def _propose(self, command: Command, actor: Actor | None = None) -> None:
-        await self._cluster.propose(command, actor=actor or self._me, timeout_s=STEP_S)
+        await self._node.cluster.propose(command, actor=actor or self._me, timeout_s=STEP_S)
 
 
 def _no_file(file: str) -> NotFound:

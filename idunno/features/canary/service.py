@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -15,10 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, PermissionDenied
-from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
-from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import JudgeRollout, Promote
@@ -31,6 +28,7 @@ from idunno.features.canary.core import evidence, rules
 from idunno.features.canary.core.evidence import Evidence
 from idunno.features.canary.core.pairs import Sample, merged
 from idunno.features.canary.core.verdict import PROMOTED, UNDECIDED, verdict
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.canary import (
     CANARY,
     CanaryCheck,
@@ -39,7 +37,7 @@ from idunno.scheduler.api.canary import (
     GetCanary,
     decode_rule,
 )
-from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import Actor, Call, Method, Role, left_s
 from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
@@ -54,29 +52,22 @@ PAIRS: Final = Method("node.canary-pairs", GetCanary, Sample, Role.NODE, provisi
 
 
 class CanaryService:
-    """`take(model, timeout_s)`: the pairs of this node's gateway."""
+    """Gathers the evidence on canaries, and judges them. `take(model, timeout_s)`: the pairs of
+    this node's gateway."""
 
-    def __init__(
-        self,
-        me: NodeId,
-        cluster: Coordination,
-        peers: Peers,
-        server: Registrar,
-        take: Callable[[str, float], Awaitable[Sample]],
-        rng: random.Random,
-    ) -> None:
-        self._me, self._cluster, self._peers, self._take, self._rng = me, cluster, peers, take, rng
+    def __init__(self, node: NodeContext, take: Callable[[str, float], Awaitable[Sample]]) -> None:
+        self._node, self._take = node, take
         self._tasks, self._is_stopped = Tasks(), False
-        server.register(CANARY, self._canary)
-        server.register(PAIRS, self._pairs)
+        node.server.register(CANARY, self._canary)
+        node.server.register(PAIRS, self._pairs)
 
     async def _canary(self, call: Call[GetCanary]) -> FoundCanary:
-        machine, model = await self._cluster.read(left_s(call)), call.request.model
+        machine, model = await self._node.cluster.read(left_s(call)), call.request.model
         registry = machine.registry
         rollout, decision = registry.rollout(registry.get(model).model), registry.decision(model)
         if rollout is not None and rollout.rule:
             known = evidence.decode(rollout.evidence, decode_rule(rollout.rule))
-            report = _report(machine, model, rollout, known, self._cluster.now_ms())
+            report = _report(machine, model, rollout, known, self._node.now_ms())
             if report.state != UNDECIDED:
                 report = replace(report, state=UNDECIDED, reason=f"it is about to be {report.state}")
         elif decision is not None:
@@ -111,20 +102,20 @@ class CanaryService:
 
         while True:
             await asyncio.sleep(ROUND_S)
-            await asyncio.gather(*map(judge, self._cluster.machine.registry.with_rules()))
+            await asyncio.gather(*map(judge, self._node.machine.registry.with_rules()))
 
     async def _judge(self, model: str) -> None:
-        registry = (await self._cluster.read(READ_S)).registry
+        registry = (await self._node.cluster.read(READ_S)).registry
         if (rollout := registry.rollout(model)) is None or not rollout.rule:
             return
         rule, stable = decode_rule(rollout.rule), registry.get(model).version
         before = evidence.decode(rollout.evidence, rule)
         known = before if rule.accuracy is None else await self._with_labels(before, model, rollout.version, stable)
         samples, silent = await self._gather(model, rollout.version)
-        now_ms, machine = self._cluster.now_ms(), self._cluster.machine
+        now_ms, machine = self._node.now_ms(), self._node.machine
         if machine.registry.rollout(model) != rollout:
             return
-        known = evidence.after_round(known, merged(samples, self._rng), now_ms)
+        known = evidence.after_round(known, merged(samples, self._node.rng), now_ms)
         if silent or rule.accuracy is None:
             known = replace(
                 known, missing=f"the requests of {', '.join(silent[:NODES_NAMED])} are missing" if silent else ""
@@ -137,7 +128,7 @@ class CanaryService:
         command = JudgeRollout(
             model, rollout.version, rollout.revision, evidence.encode(known), decision, report.state == PROMOTED
         )
-        await self._cluster.propose(command, actor=Actor(self._me, Role.NODE), timeout_s=READ_S)
+        await self._node.cluster.propose(command, actor=Actor(self._node.id, Role.NODE), timeout_s=READ_S)
         if decision:
             numbers = {
                 check.name: f"{check.result}: {check.text}" for check in _public(report).checks if check.name != "time"
@@ -150,7 +141,7 @@ class CanaryService:
 
     async def _with_labels(self, known: Evidence, model: str, canary: int, stable: int) -> Evidence:
         try:
-            accuracy = await self._peers.to(self._me).call(
+            accuracy = await self._node.peers.to(self._node.id).call(
                 ACCURACY, GetAccuracy(model, all_days=True), timeout_s=READ_S
             )
         except IdunnoError as error:  # errors and latency can still roll it back
@@ -163,9 +154,10 @@ class CanaryService:
 
     async def _gather(self, model: str, version: int) -> tuple[list[Sample], list[str]]:
         """The samples of the present nodes, and the names of those that sent none."""
-        roster = self._cluster.machine.roster
+        roster = self._node.machine.roster
         samples, silent = await ask_all(
-            roster.present_nodes(), lambda node: self._peers.to(node).call(PAIRS, GetCanary(model), timeout_s=ASK_S)
+            roster.present_nodes(),
+            lambda node: self._node.peers.to(node).call(PAIRS, GetCanary(model), timeout_s=ASK_S),
         )
         return [sample for sample in samples.values() if sample.version == version], list(map(roster.name, silent))
 

@@ -17,12 +17,12 @@ from idunno.base.errors import WHEN_MOVED, Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
 from idunno.base.version import REPLACED
-from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.doctor.api import CHECK, Finding, Findings
 from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines, of_zones
 from idunno.membership.core.messages import MemberView
 from idunno.membership.detector import split_address
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Empty, Method, Role
 from idunno.wire.fan_out import ask_all
 
 NONCE_BYTES: Final = 16
@@ -92,31 +92,25 @@ async def _send_datagrams(address: str, datagram: bytes) -> None:
 
 
 class DoctorService:
-    """Pass `on_datagram` the datagrams at the node's port that are not the failure detector's.
-    `probe_http` returns the error of each HTTP address of this node, or ""."""
+    """Runs the checks of `idunno doctor`. Pass `on_datagram` the datagrams at the node's port that
+    are not the failure detector's. `probe_http` returns the error of each HTTP address of this
+    node, or ""."""
 
     def __init__(
         self,
-        registrar: Registrar,
-        peers: Peers,
-        members: Callable[[], list[MemberView]],
-        me: NodeId,
+        node: NodeContext,
         *,
         examine: Callable[[], Awaitable[Facts]],
-        roster: Callable[[], Roster],
-        now_ms: Callable[[], int],
-        random_bytes: Callable[[int], bytes],
         probe_http: Callable[[], Awaitable[dict[str, str]]] | None = None,
     ) -> None:
         self._probe_http = probe_http
-        self._peers, self._members, self._me, self._examine = peers, members, me, examine
-        self._roster, self._now_ms, self._random_bytes = roster, now_ms, random_bytes
+        self._node, self._examine = node, examine
         self._received: dict[bytes, dict[NodeId, bool]] = {}  # by nonce
         self._examining = asyncio.Lock()
-        registrar.register(CHECK, self._check)
-        registrar.register(LISTEN, self._listen)
-        registrar.register(TRY_LINKS, self._try_links)
-        registrar.register(EXAMINE, self._examined)
+        node.server.register(CHECK, self._check)
+        node.server.register(LISTEN, self._listen)
+        node.server.register(TRY_LINKS, self._try_links)
+        node.server.register(EXAMINE, self._examined)
 
     def on_datagram(self, datagram: bytes) -> None:
         heard = self._received.get(datagram[:NONCE_BYTES], {})
@@ -127,18 +121,20 @@ class DoctorService:
         if len(self._received) >= CHECKS_MAX:
             del self._received[next(iter(self._received))]
         self._received[call.request.nonce] = dict.fromkeys(call.request.targets, False)
-        return Listening(self._now_ms())
+        return Listening(self._node.wall_ms())
 
     async def _try_links(self, call: Call[Step]) -> Tried:
-        slots, datagram = asyncio.Semaphore(LINKS_AT_ONCE), call.request.nonce + self._me.encode()
+        slots, datagram = asyncio.Semaphore(LINKS_AT_ONCE), call.request.nonce + self._node.id.encode()
 
         async def one(target: MemberView) -> tuple[NodeId, tuple[str, str]]:
             async with slots:
                 why, _ = await asyncio.gather(why_no_tcp(target.address), _send_datagrams(target.address, datagram))
             return target.node, (target.address, why)
 
-        wanted = set(call.request.targets) - {self._me}
-        return Tried(dict(await asyncio.gather(*(one(member) for member in self._members() if member.node in wanted))))
+        wanted = set(call.request.targets) - {self._node.id}
+        return Tried(
+            dict(await asyncio.gather(*(one(member) for member in self._node.members() if member.node in wanted)))
+        )
 
     async def _examined(self, call: Call[Step]) -> Examined:
         async def machine() -> Facts:
@@ -157,10 +153,10 @@ class DoctorService:
         )
 
     async def _check(self, call: Call[Empty]) -> Findings:
-        members = sorted((one for one in self._members() if one.state != "left"), key=lambda one: one.name)
+        members = sorted((one for one in self._node.members() if one.state != "left"), key=lambda one: one.name)
         names = {member.node: member.name for member in members}
         # Members that count as failed are called too: a blocked link may be the reason.
-        step = Step(self._random_bytes(NONCE_BYTES), list(names))
+        step = Step(self._node.random_bytes(NONCE_BYTES), list(names))
         silent: dict[NodeId, IdunnoError] = {}
 
         async def each(nodes: Sequence[NodeId], send: Callable[[NodeId], Awaitable[T]]) -> dict[NodeId, T]:
@@ -169,8 +165,8 @@ class DoctorService:
             return responses
 
         clocks = await each(list(names), lambda node: self._clock(node, step))
-        tried = await each(list(clocks), lambda node: self._peers.to(node).call(TRY_LINKS, step, timeout_s=STEP_S))
-        examined = await each(list(tried), lambda node: self._peers.to(node).call(EXAMINE, step, timeout_s=STEP_S))
+        tried = await each(list(clocks), lambda node: self._node.peers.to(node).call(TRY_LINKS, step, timeout_s=STEP_S))
+        examined = await each(list(tried), lambda node: self._node.peers.to(node).call(EXAMINE, step, timeout_s=STEP_S))
         links = [
             Link(names[source], names[target], address, why, source in examined[target].heard)
             for source, response in tried.items()
@@ -178,12 +174,12 @@ class DoctorService:
             if target in examined
         ]
         absent = [_silent(one, silent[one.node], tried, names) for one in members if one.node in silent]
-        version = 0 if silent else self._roster().machine_version  # an upgrade needs all nodes
+        version = 0 if silent else self._node.machine.roster.machine_version  # an upgrade needs all nodes
         return Findings(
             [
                 *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} respond")]),
                 *of_links(links),
-                *of_zones(self._roster().nodes()),
+                *of_zones(self._node.machine.roster.nodes()),
                 *of_clocks({names[node]: clock for node, clock in clocks.items()}),
                 *of_machines([one.facts for one in examined.values()], machine_version=version),
             ],
@@ -191,9 +187,9 @@ class DoctorService:
         )
 
     async def _clock(self, node: NodeId, step: Step) -> Clock:
-        before_ms = self._now_ms()
-        response = await self._peers.to(node).call(LISTEN, step, timeout_s=LISTEN_S)
-        half_ms = (self._now_ms() - before_ms) / 2
+        before_ms = self._node.wall_ms()
+        response = await self._node.peers.to(node).call(LISTEN, step, timeout_s=LISTEN_S)
+        half_ms = (self._node.wall_ms() - before_ms) / 2
         return Clock(response.now_ms - before_ms - half_ms, half_ms)
 
 

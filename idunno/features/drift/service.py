@@ -17,13 +17,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from idunno.base.disk import Disk
 from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.api import Member, active
-from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.commands import SINCE, SetReference
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
@@ -33,11 +31,11 @@ from idunno.features.drift.core.days import DAYS_KEPT, by_day, kept, report
 from idunno.features.drift.core.profile import Profile, by_column, columns_of, least, mark
 from idunno.ipc.sample_page import sample_of
 from idunno.models.signature import Signature, rules_of
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
-from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import Call, Empty, Method, Role, left_s
 from idunno.wire.fan_out import ask_all
-from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from idunno.worker.hosting.channels import ProcessChannel
 
 log = logging.getLogger("idunno.node")
 
@@ -67,47 +65,33 @@ class _Reading(NamedTuple):
 
 
 class DriftService:
-    """`boot` distinguishes this node's processes from those of earlier runs."""
+    """Keeps this node's drift profiles, and gathers those of the cluster."""
 
-    def __init__(
-        self,
-        boot: int,
-        cluster: Log,
-        channels: ProcessChannels,
-        disk: Disk,
-        offload: Offload,
-        peers: Peers,
-        server: Registrar,
-        *,
-        members: Callable[[], list[Member]],
-        now_ms: Callable[[], int],
-    ) -> None:
-        self._cluster, self._machine = cluster, cluster.machine
-        self._boot, self._channels, self._disk, self._offload = boot, channels, disk, offload
-        self._peers, self._members, self._now_ms = peers, members, now_ms
+    def __init__(self, node: NodeContext, *, members: Callable[[], list[Member]]) -> None:
+        self._node, self._members = node, members
         self._counted: dict[int, tuple[int, int]] = {}  # each channel's counts at the last read
         self._unsaved: deque[_Reading] = deque(maxlen=UNSAVED_MAX)
         self._saving, self._tasks = asyncio.Lock(), Tasks()
         self.reported: Callable[[Drift], None] = lambda drift: None
         """Called with each report that this node builds."""
-        server.register(QUALITY, self._drift)
-        server.register(SET_REFERENCE, self._set_reference)
-        server.register(PROFILES, self._profiles)
+        node.server.register(QUALITY, self._drift)
+        node.server.register(SET_REFERENCE, self._set_reference)
+        node.server.register(PROFILES, self._profiles)
 
     def start(self) -> None:
-        self._channels.on_exit.append(self._has_ended)
-        self._channels.has_room.append(lambda channel: len(self._unsaved) < UNSAVED_MAX // 2)
+        self._node.channels.on_exit.append(self._has_ended)
+        self._node.channels.has_room.append(lambda channel: len(self._unsaved) < UNSAVED_MAX // 2)
         self._tasks.begin(self._keep_reading(), "drift")
 
     async def stop(self) -> None:
-        self._channels.on_exit = [one for one in self._channels.on_exit if one != self._has_ended]
+        self._node.channels.on_exit = [one for one in self._node.channels.on_exit if one != self._has_ended]
         async with self._saving:
             await self._tasks.end()
         await self._save()
 
     async def of_cluster(self, model: str) -> Drift:
         """Raises NotFound."""
-        owners = self._machine.shares.lineage(MODEL, model, self._machine.registry.get(model).owner)
+        owners = self._node.machine.shares.lineage(MODEL, model, self._node.machine.registry.get(model).owner)
         members = self._members()
         asked = active(members)
         unreachable, profiles = [member.name for member in members if member.id not in asked], list[Profile]()
@@ -115,16 +99,18 @@ class DriftService:
             reported, silent = await ask_all(list(asked)[at : at + CALLS_AT_ONCE], partial(self._ask, model))
             unreachable += [asked[node].name for node in silent]
             profiles += [one for one in chain(*reported.values()) if one.owner in owners]  # a name may be reused
-            profiles = await self._offload(partial(by_day, profiles))
-        stored = {one.version: one.reference for one in self._machine.registry.versions(model) if one.reference}
-        references = await self._offload(lambda: {version: reference.decode(one) for version, one in stored.items()})
-        drift = await self._offload(partial(report, model, profiles, unreachable, _date, references))
+            profiles = await self._node.offload(partial(by_day, profiles))
+        stored = {one.version: one.reference for one in self._node.machine.registry.versions(model) if one.reference}
+        references = await self._node.offload(
+            lambda: {version: reference.decode(one) for version, one in stored.items()}
+        )
+        drift = await self._node.offload(partial(report, model, profiles, unreachable, _date, references))
         self.reported(drift)
         return drift
 
     async def _drift(self, call: Call[ByModel]) -> Drift:
-        record = self._machine.registry.get(call.request.model)
-        if not owns(self._machine, call.actor, record.model):
+        record = self._node.machine.registry.get(call.request.model)
+        if not owns(self._node.machine, call.actor, record.model):
             raise PermissionDenied(f"only {record.owner} and admins may see the drift of model {record.model}")
         return await self.of_cluster(record.model)
 
@@ -132,16 +118,16 @@ class DriftService:
         request = call.request
         if request.profile:
             reference.decode(request.profile)  # every later report reads it
-        if (version := (await self._cluster.read(left_s(call))).roster.machine_version) < SINCE[SetReference]:
+        if (version := (await self._node.cluster.read(left_s(call))).roster.machine_version) < SINCE[SetReference]:
             raise Conflict(f"state machine version {version} has no reference tables: run `idunno upgrade`")
         command = SetReference(request.model, request.version, request.profile)
-        await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
+        await self._node.cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
         return Empty()
 
     async def _ask(self, model: str, node: NodeId) -> list[Profile]:
         found = []
         try:
-            async with self._peers.to(node).open(PROFILES, ByModel(model), timeout_s=TIMEOUT_S) as stream:
+            async with self._node.peers.to(node).open(PROFILES, ByModel(model), timeout_s=TIMEOUT_S) as stream:
                 while (item := await stream.receive()) is not None:
                     found.append(msgspec.msgpack.decode(item.note, type=Profile))
                 await stream.response()
@@ -150,13 +136,13 @@ class DriftService:
         return found
 
     async def _profiles(self, call: Call[ByModel]) -> Empty:
-        model = self._machine.registry.get(call.request.model).model  # so it is a name, and not a path
-        for channel in self._channels:
+        model = self._node.machine.registry.get(call.request.model).model  # so it is a name, and not a path
+        for channel in self._node.channels:
             if channel.model == model:
                 self._read(channel)
         await self._save()
-        today, stored = self._now_ms() // DAY_MS, await self._stored(model)
-        for profile in await self._offload(lambda: by_day(one for one in stored if one.day > today - DAYS_KEPT)):
+        today, stored = self._node.now_ms() // DAY_MS, await self._stored(model)
+        for profile in await self._node.offload(lambda: by_day(one for one in stored if one.day > today - DAYS_KEPT)):
             await call.send(note=msgspec.msgpack.encode(profile))
         return Empty()
 
@@ -169,7 +155,7 @@ class DriftService:
             self._tasks.begin(self._save(), "profile of an ended process")
 
     def _read(self, channel: ProcessChannel) -> None:
-        counted, record = channel.sample.counted(), self._machine.registry.find(channel.model)
+        counted, record = channel.sample.counted(), self._node.machine.registry.find(channel.model)
         if counted[1] and counted != self._counted.get(channel.number) and channel.signature and record is not None:
             self._counted[channel.number] = counted
             page = channel.sample.copy()
@@ -178,13 +164,13 @@ class DriftService:
             )
 
     def _name(self, channel: ProcessChannel) -> str:
-        return f"{self._boot}-{channel.number}"
+        return f"{self._node.boot}-{channel.number}"
 
     async def _keep_reading(self) -> None:
         while True:
             await asyncio.sleep(READ_S)
-            for channel in self._channels:
-                if channel in self._channels:  # it may have ended while another one was saved
+            for channel in self._node.channels:
+                if channel in self._node.channels:  # it may have ended while another one was saved
                     self._read(channel)
                     await self._save()
             await self._remove_old()
@@ -194,19 +180,23 @@ class DriftService:
             while self._unsaved:
                 reading = self._unsaved.popleft()
                 # The last reading of a process that has ended may still wait behind this one.
-                running = {self._name(channel) for channel in self._channels} | {one.process for one in self._unsaved}
+                running = {self._name(channel) for channel in self._node.channels} | {
+                    one.process for one in self._unsaved
+                }
                 try:
                     stored = await self._stored(reading.model)
-                    content = await self._offload(partial(_added, stored, reading, self._now_ms() // DAY_MS, running))
-                    await self._disk.make_directory(FOLDER)
-                    await self._disk.replace(_path(reading.model), content)
+                    content = await self._node.offload(
+                        partial(_added, stored, reading, self._node.now_ms() // DAY_MS, running)
+                    )
+                    await self._node.disk.make_directory(FOLDER)
+                    await self._node.disk.replace(_path(reading.model), content)
                 except IdunnoError as error:
                     log.warning("profile of a model not saved", extra={"model": reading.model, "error": str(error)})
 
     async def _stored(self, model: str) -> list[Profile]:
         try:
-            content = await self._disk.read_all(_path(model), bytes_max=FILE_BYTES_MAX)
-            return await self._offload(lambda: msgspec.msgpack.decode(content, type=list[Profile]))
+            content = await self._node.disk.read_all(_path(model), bytes_max=FILE_BYTES_MAX)
+            return await self._node.offload(lambda: msgspec.msgpack.decode(content, type=list[Profile]))
         except NotFound:
             return []
         except (Corrupt, msgspec.DecodeError) as error:
@@ -216,9 +206,9 @@ class DriftService:
     async def _remove_old(self) -> None:
         try:
             async with self._saving:
-                for entry in await self._disk.list(FOLDER):
-                    if entry.modified_s * 1000 < self._now_ms() - DAYS_KEPT * DAY_MS:
-                        await self._disk.remove(f"{FOLDER}/{entry.name}")
+                for entry in await self._node.disk.list(FOLDER):
+                    if entry.modified_s * 1000 < self._node.now_ms() - DAYS_KEPT * DAY_MS:
+                        await self._node.disk.remove(f"{FOLDER}/{entry.name}")
         except IdunnoError as error:
             log.warning("old profiles not removed", extra={"error": str(error)})
 

@@ -15,20 +15,18 @@ import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, IdunnoError, NotFound, TooLarge
-from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.base.tasks import Tasks
-from idunno.coordinator.applier import Applier
-from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.schema import applications
 from idunno.coordinator.state_machine.schema.commands import CompleteTask
 from idunno.coordinator.state_machine.schema.effects import JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord
 from idunno.gateway.inference.core.request import DEADLINE_S
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import PREDICT, PredictFile
 from idunno.scheduler.api.durable import StoredResponse
-from idunno.sdfs.client.file_client import FileClient, source_of
+from idunno.sdfs.client.file_client import source_of
 from idunno.wire.calls import Actor, Caller, Role, send_all
 
 log = logging.getLogger("idunno.gateway")
@@ -49,11 +47,11 @@ PERMANENT_CODES: Final = frozenset({"invalid-argument", "malformed", "too-large"
 class DurableRequests:
     """`local` calls this node's own handlers."""
 
-    def __init__(self, me: NodeId, cluster: Coordination, applier: Applier, local: Caller, files: FileClient) -> None:
-        self._me, self._cluster, self._local, self._files = me, cluster, local, files
+    def __init__(self, node: NodeContext, local: Caller) -> None:
+        self._node, self._local = node, local
         self._tasks, self._is_leader, self._is_stopped = Tasks(), False, False
         self._in_flight: dict[str, int] = {}  # jobs, and the bytes of their inputs
-        applier.subscribe(lambda index, effect: self._start_pending(), JobChanged)
+        node.applier.subscribe(lambda index, effect: self._start_pending(), JobChanged)
 
     def role_changed(self, is_leader: bool) -> None:
         self._is_leader = is_leader and not self._is_stopped
@@ -66,7 +64,7 @@ class DurableRequests:
         await self._tasks.end()
 
     def _start_pending(self) -> None:
-        for job in self._cluster.machine.ledger.open_requests(PER_MODEL_MAX) if self._is_leader else ():
+        for job in self._node.machine.ledger.open_requests(PER_MODEL_MAX) if self._is_leader else ():
             if len(self._in_flight) >= IN_FLIGHT_MAX:
                 return
             if job.job not in self._in_flight and sum(self._in_flight.values()) + job.input_size <= IN_FLIGHT_BYTES_MAX:
@@ -81,7 +79,7 @@ class DurableRequests:
 
     async def _complete(self, job: JobRecord) -> None:
         response: StoredResponse | None = None
-        while self._cluster.machine.ledger.find(job.job) is job:  # a response or a cancellation replaces the record
+        while self._node.machine.ledger.find(job.job) is job:  # a response or a cancellation replaces the record
             try:
                 if response is None:
                     before = self._stages(job)
@@ -95,19 +93,19 @@ class DurableRequests:
                 await asyncio.sleep(RETRY_S)
 
     def _stages(self, job: JobRecord) -> set[str]:
-        return {variant.model for variant in applications.variants(self._cluster.machine.applications.find(job.model))}
+        return {variant.model for variant in applications.variants(self._node.machine.applications.find(job.model))}
 
     async def _get_response(self, job: JobRecord) -> StoredResponse:
         """Raises errors that may be transient."""
         try:
             return await self._predict(job)
         except IdunnoError as error:
-            machine = self._cluster.machine
+            machine = self._node.machine
             if machine.applications.find(job.model) is None and machine.registry.find(job.model) is None:
                 return _error_response(NotFound(f"{job.model} was removed before it responded"))
             if error.code in PERMANENT_CODES:
                 return _error_response(error)
-            if job.submitted_ms < machine.since(WAIT_MAX_MS, max(machine.now_ms, self._cluster.now_ms())):
+            if job.submitted_ms < machine.since(WAIT_MAX_MS, max(machine.now_ms, self._node.now_ms())):
                 return _error_response(DeadlineExceeded(f"{job.model} has not responded for an hour: {error}"))
             raise
 
@@ -119,7 +117,7 @@ class DurableRequests:
             async def send(offset: int, piece: Buffer) -> None:
                 await send_all(stream.send, piece)
 
-            await self._files.get(job.input_name, send, version=job.input_version, timeout_s=DEADLINE_S)
+            await self._node.files.get(job.input_name, send, version=job.input_version, timeout_s=DEADLINE_S)
             await stream.end()
             while (item := await stream.receive()) is not None:
                 lines += item.body
@@ -137,11 +135,11 @@ class DurableRequests:
         put, size, blocks = "", len(content), tuple[Block, ...]()
         if size > SMALL_BYTES_MAX:
             name = output_name(job.job, 0)
-            uploaded = await self._files.upload(source_of(content), name, size=size, timeout_s=DEADLINE_S)
+            uploaded = await self._node.files.upload(source_of(content), name, size=size, timeout_s=DEADLINE_S)
             put, blocks, content = uploaded.put, tuple(uploaded.blocks), b""
         errors = int(response.output is None)
-        command = CompleteTask(job.job, 0, self._me, put, size, blocks, content, 1 - errors, errors, Timing())
-        await self._cluster.propose(command, actor=Actor(self._me, Role.NODE), timeout_s=DEADLINE_S)
+        command = CompleteTask(job.job, 0, self._node.id, put, size, blocks, content, 1 - errors, errors, Timing())
+        await self._node.cluster.propose(command, actor=Actor(self._node.id, Role.NODE), timeout_s=DEADLINE_S)
 
 
 def _error_response(error: IdunnoError) -> StoredResponse:

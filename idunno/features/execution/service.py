@@ -2,28 +2,27 @@
 
 from typing import Final
 
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.models.hosted.execution import merged
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import ByVersion
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.wire.calls import Call, Method, Role
 from idunno.wire.fan_out import ask_all
-from idunno.worker.hosting.channels import ProcessChannels
 
 OWN_PARTS: Final = Method("model.own-parts", ByVersion, ModelParts, Role.NODE)
 ASK_S: Final = 1.0
 
 
-def serve_parts(machine: ClusterStateMachine, channels: ProcessChannels, peers: Peers, server: Registrar) -> None:
+def serve_parts(node: NodeContext) -> None:
     async def own(call: Call[ByVersion]) -> ModelParts:
-        pages = (one.activity for one in channels if ByVersion(one.model, one.version) == call.request)
+        pages = (one.activity for one in node.channels if ByVersion(one.model, one.version) == call.request)
         return ModelParts(merged(part for page in pages for part in page.parts()))
 
     async def of_all(call: Call[ByVersion]) -> ModelParts:
-        record = machine.registry.version(call.request.model, call.request.version)
+        record = node.machine.registry.version(call.request.model, call.request.version)
         nodes = [worker.node for worker in record.workers] if record else []
-        sent, errors = await ask_all(nodes, lambda node: peers.to(node).call(OWN_PARTS, call.request, timeout_s=ASK_S))
+        sent, errors = await ask_all(nodes, lambda to: node.peers.to(to).call(OWN_PARTS, call.request, timeout_s=ASK_S))
         return ModelParts(merged(part for one in sent.values() for part in one.parts), is_complete=not errors)
 
-    server.register(OWN_PARTS, own)
-    server.register(MODEL_PARTS, of_all)
+    node.server.register(OWN_PARTS, own)
+    node.server.register(MODEL_PARTS, of_all)

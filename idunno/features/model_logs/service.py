@@ -17,14 +17,12 @@ from idunno.base.errors import NotFound, PermissionDenied
 from idunno.base.ids import NodeId, check_label
 from idunno.base.text import escaped
 from idunno.base.times import iso_time
-from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.model_logs.api import MODEL_LOGS, ModelLog, ModelLogLine, ModelLogQuery
 from idunno.features.model_logs.core import MODEL_BYTES_MAX, OVERHEAD_BYTES, Buffers, Line, Source, with_hints
-from idunno.membership.core.messages import MemberView
-from idunno.wire.calls import Call, Lane, Method, Peers, Registrar, Role, left_s
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Lane, Method, Role, left_s
 from idunno.wire.fan_out import ask_all
-from idunno.worker.hosting.channels import ProcessChannels
 
 ASK_S: Final = 3.0
 CALLS_AT_ONCE: Final = 16
@@ -45,43 +43,37 @@ NODE_LINES: Final = Method("node.model-logs", AskLines, NodeLines, Role.NODE)
 
 
 class ModelLogService:
-    def __init__(
-        self,
-        cluster: Cluster,
-        channels: ProcessChannels,
-        peers: Peers,
-        server: Registrar,
-        members: Callable[[], list[MemberView]],
-        now_ms: Callable[[], int],
-    ) -> None:
-        self._cluster, self._peers, self._members, self._now_ms = cluster, peers, members, now_ms
+    """Keeps what the models on this node print, and gathers it from all nodes."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
         self._buffers = Buffers()
-        channels.log_of = self._log_of
-        server.register(NODE_LINES, self._own_lines)
-        server.register(MODEL_LOGS, self._gather)
+        node.channels.log_of = self._log_of
+        node.server.register(NODE_LINES, self._own_lines)
+        node.server.register(MODEL_LOGS, self._gather)
 
     def _log_of(self, model: str, version: int, process: int) -> Callable[[list[str]], None]:
-        return lambda texts: self._buffers.add(model, Source(version, process), with_hints(texts), self._now_ms())
+        return lambda texts: self._buffers.add(model, Source(version, process), with_hints(texts), self._node.wall_ms())
 
     async def _own_lines(self, call: Call[AskLines]) -> NodeLines:
         return NodeLines(*self._buffers.after(call.request.model, call.request.after_us))
 
     async def _gather(self, call: Call[ModelLogQuery]) -> ModelLog:
         model, after = check_label("model", call.request.model), call.request.after
-        machine = await self._cluster.read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         if (serving := machine.registry.find(model)) is None:
             raise NotFound(f"model {model} is not deployed: see `idunno models`")
         if not owns(machine, call.actor, model):
             raise PermissionDenied(f"only the owners of {model} and admins may read its log: ask {serving.owner}")
         first = min(one.version for one in machine.registry.versions(model))  # earlier ones may be a former owner's
-        names = {member.node: member.name for member in self._members() if member.is_alive}
+        names = {member.node: member.name for member in self._node.members() if member.is_alive}
 
         async def ask(node: NodeId) -> NodeLines:
             request = AskLines(model, after.get(node, 0))
-            return await self._peers.to(node, Lane.BULK).call(NODE_LINES, request, timeout_s=ASK_S)
+            return await self._node.peers.to(node, Lane.BULK).call(NODE_LINES, request, timeout_s=ASK_S)
 
         sent, errors = await ask_all(names, ask, at_once=CALLS_AT_ONCE)
-        sent = sent if owns(self._cluster.machine, call.actor, model) else {}  # the name may have changed hands
+        sent = sent if owns(self._node.machine, call.actor, model) else {}  # the name may have changed hands
         lines, room = list[ModelLogLine](), MODEL_BYTES_MAX
         by_node = (zip(reversed(one.lines), repeat(names[node])) for node, one in sent.items())
         for (at_us, source, content), name in heapq.merge(*by_node, reverse=True):

@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.coordinator.owners import transfer, transfer_files
-from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, family, owner_of
 from idunno.coordinator.state_machine.schema.commands import SINCE
@@ -29,7 +28,8 @@ from idunno.features.schedules.service.records import Settings
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.jobs.datasets.manifest import is_output_name
 from idunno.jobs.urls import SDFS
-from idunno.wire.calls import Call, Registrar, Role, left_s
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Role, left_s
 
 
 class _Selection(NamedTuple):
@@ -46,17 +46,18 @@ class _Selection(NamedTuple):
 
 
 class OwnerService:
-    def __init__(self, cluster: Log, server: Registrar, schedules: ScheduleService) -> None:
-        self._cluster = cluster
-        self._machine = cluster.machine
+    """Lists, transfers and shares what users own."""
+
+    def __init__(self, node: NodeContext, schedules: ScheduleService) -> None:
+        self._node = node
         self._schedules = schedules
-        server.register(api.OWNERS, self._list)
-        server.register(api.TRANSFER, self._transfer)
-        server.register(api.SHARE, partial(self._share, remove=False))
-        server.register(api.UNSHARE, partial(self._share, remove=True))
+        node.server.register(api.OWNERS, self._list)
+        node.server.register(api.TRANSFER, self._transfer)
+        node.server.register(api.SHARE, partial(self._share, remove=False))
+        node.server.register(api.UNSHARE, partial(self._share, remove=True))
 
     async def _list(self, call: Call[ListOwners]) -> OwnerPage:
-        shares = (await self._cluster.read(left_s(call))).shares
+        shares = (await self._node.cluster.read(left_s(call))).shares
         objects = sorted(self._objects(await self._schedules.owners()))
         rows = (
             Ownership(kind, name, owner, shares.co_owners(kind, name, owner))
@@ -68,10 +69,12 @@ class OwnerService:
 
     def _objects(self, schedule_owners: dict[str, str]) -> Iterator[tuple[str, str, str]]:
         """The kind, name and owner of each."""
-        yield from ((MODEL, record.model, record.owner) for record in self._machine.registry.models())
-        yield from ((APPLICATION, record.name, record.owner) for record in self._machine.applications.each())
+        yield from ((MODEL, record.model, record.owner) for record in self._node.machine.registry.models())
+        yield from ((APPLICATION, record.name, record.owner) for record in self._node.machine.applications.each())
         yield from ((SCHEDULE, name, owner) for name, owner in schedule_owners.items())
-        yield from ((USER, share.name, share.name) for share in self._machine.shares.records() if share.kind == USER)
+        yield from (
+            (USER, share.name, share.name) for share in self._node.machine.shares.records() if share.kind == USER
+        )
 
     async def _transfer(self, call: Call[ChangeOwner]) -> OwnerChange:
         selection, to = await self._select(call), call.request.user
@@ -79,31 +82,31 @@ class OwnerService:
         # Perhaps a retry. But an admin's transfer of a schedule also accepts it.
         if owner == to and not (selection.names(SCHEDULE) and call.actor.may(Role.ADMIN)):
             return selection.result([])
-        permissions.check(Transfer((), owner, to), call.actor, self._machine)
-        check_recipient(self._machine, to, call.actor)
+        permissions.check(Transfer((), owner, to), call.actor, self._node.machine)
+        check_recipient(self._node.machine, to, call.actor)
         if is_all:
             selection = await self._all_of(owner)
         if is_all and call.actor.may(Role.ADMIN):
             unaccepted = [settings for settings in await self._schedules.running_as(owner) if settings.owner == to]
             selection.objects.extend((SCHEDULE, settings.spec.name) for settings in unaccepted)
         objects = [pair for pair in selection.objects if pair[0] != SCHEDULE]
-        await transfer(self._cluster, call.actor, objects, owner, to)
+        await transfer(self._node.cluster, call.actor, objects, owner, to)
         warnings = [await self._schedules.transfer(call, name, owner, to) for name in selection.names(SCHEDULE)]
-        await self._cluster.read(left_s(call))
+        await self._node.cluster.read(left_s(call))
         if not is_all:
             return selection.result([*filter(None, warnings), *self._not_covered(call.request, to)])
         lent = await self._schedules.running_as(owner)
         # A run can replace only its own user's results. They follow when the schedule is accepted.
         outputs = tuple(settings.spec.dataset.output for settings in lent)
         files = await transfer_files(
-            self._cluster,
+            self._node.cluster,
             call.actor,
             "",
             owner,
             to,
             lambda name: not ((SDFS + name).startswith(outputs) and is_output_name(name)),
         )
-        if not (files or selection.objects or self._machine.roster.user(owner) or owner.endswith("@local")):
+        if not (files or selection.objects or self._node.machine.roster.user(owner) or owner.endswith("@local")):
             raise NotFound(f"there is no user {owner[:80]!r}: see `idunno users`")
         warnings += [
             _still_runs(settings) for settings in lent if (SCHEDULE, settings.spec.name) not in selection.objects
@@ -112,18 +115,18 @@ class OwnerService:
 
     async def _share(self, call: Call[ChangeOwner], *, remove: bool) -> OwnerChange:
         selection, user = await self._select(call), call.request.user
-        owner, shares = selection.owner, self._machine.shares
+        owner, shares = selection.owner, self._node.machine.shares
         if user == owner:
             raise InvalidArgument(f"{user} is the owner: name another user, or see `idunno owner transfer --help`")
         was_shared = any(user in shares.of(*pair).users for pair in selection.objects)
         for at in range(0, len(selection.objects), OBJECTS_MAX):
             command = Share(tuple(selection.objects[at : at + OBJECTS_MAX]), owner, user, remove)
-            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+            await self._node.cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         if not remove:
             return selection.result(list(self._not_covered(call.request, owner)))
         if call.request.kind == USER:
             selection = await self._all_of(owner)
-        shares = (await self._cluster.read(left_s(call))).shares
+        shares = (await self._node.cluster.read(left_s(call))).shares
         if any(user in shares.co_owners(*pair, owner) for pair in selection.objects):
             return selection.result([f"{user} keeps rights by another share: see `idunno owner ls {user}`"])
         if lent := [s for s in await self._schedules.running_as(user) if (SCHEDULE, s.spec.name) in selection.objects]:
@@ -132,7 +135,7 @@ class OwnerService:
 
     async def _select(self, call: Call[ChangeOwner]) -> _Selection:
         kind, name = call.request.kind, call.request.name
-        machine = await self._cluster.read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         if machine.roster.machine_version < (since := SINCE[Transfer]):
             raise Conflict(f"transfers and shares need state machine version {since}: run `idunno upgrade`")
         if kind == USER:
@@ -153,18 +156,20 @@ class OwnerService:
         objects = [
             (kind, name)
             for kind, name, its_owner in self._objects(await self._schedules.owners())
-            if (its_owner == owner if kind == SCHEDULE else can_transfer(self._machine, kind, name, owner))
+            if (its_owner == owner if kind == SCHEDULE else can_transfer(self._node.machine, kind, name, owner))
         ]
-        jobs = [job.job for job in self._machine.ledger.jobs() if job.client == owner]
-        return _Selection(owner, objects + [(JOB, job) for job in jobs if can_transfer(self._machine, JOB, job, owner)])
+        jobs = [job.job for job in self._node.machine.ledger.jobs() if job.client == owner]
+        return _Selection(
+            owner, objects + [(JOB, job) for job in jobs if can_transfer(self._node.machine, JOB, job, owner)]
+        )
 
     def _not_covered(self, request: ChangeOwner, owner: str) -> Iterator[str]:
         for kind in (MODEL, APPLICATION) if request.kind == MODEL else ():
-            if (other := owner_of(self._machine, kind, request.name)) not in ("", owner):
+            if (other := owner_of(self._node.machine, kind, request.name)) not in ("", owner):
                 yield f"the {kind} {request.name} belongs to {other}, and is unchanged"
 
     def _left_with(self, owner: str) -> Iterator[str]:
-        machine = self._machine
+        machine = self._node.machine
         if any(job.client == owner for job in machine.ledger.unfinished()):
             yield f"unfinished jobs stay with {owner}: repeat this when they have ended"
         if any(rule.owner == owner for rule in machine.namespace.retention.rules()):

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import chain, zip_longest
 from typing import Final, NamedTuple
 
@@ -21,19 +21,18 @@ from idunno.base.compat import ANSWERS_NONE, STRICT_REFUSAL
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
-from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
 from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
 from idunno.ipc.replay_page import RING_BYTES, Record
-from idunno.membership.core.messages import MemberView
 from idunno.models.signature import Signature
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api import replay as api
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Peers, Registrar, Role
+from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Role
 from idunno.wire.fan_out import ask_all
-from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from idunno.worker.hosting.channels import ProcessChannel
 from idunno.worker.hosting.replays import VersionRefused
 from idunno.worker.hosting.runner import ModelDied, Runner
-from idunno.worker.storage.signatures import Store, StoredSignature
+from idunno.worker.storage.signatures import StoredSignature
 
 ROWS: Final = 200
 """A fault in one row of fifty shows in 98 of 100 samples of this size."""
@@ -72,25 +71,18 @@ class _Ended(NamedTuple):
 
 
 class ReplayService:
-    def __init__(
-        self,
-        cluster: Cluster,
-        channels: ProcessChannels,
-        store: Store,
-        peers: Peers,
-        server: Registrar,
-        members: Callable[[], list[MemberView]],
-    ) -> None:
-        self._cluster, self._channels, self._store, self._peers = cluster, channels, store, peers
-        self._members = members
+    """Keeps recorded requests, and prepares their replay on a new version."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
         self._ended: dict[AskRecords, _Ended] = {}  # oldest first
-        channels.on_exit.append(self._keep)
-        channels.has_room.append(self._has_room)
-        server.register(RECORDS, self._records)
+        node.channels.on_exit.append(self._keep)
+        node.channels.has_room.append(self._has_room)
+        node.server.register(RECORDS, self._records)
 
     async def prepare(self, model: str, version: int) -> Replayer | None:
         """The replay that this version still needs, if any. Raises IdunnoError."""
-        machine = await self._cluster.read(READ_S)
+        machine = await self._node.cluster.read(READ_S)
         serving, new = machine.registry.find(model), machine.registry.version(model, version)
         if machine.roster.machine_version < 6 or serving is None or new is None or new is serving:
             return None
@@ -99,7 +91,7 @@ class ReplayService:
         records, silent = await self._gather(serving)
         try:
             async with asyncio.timeout(READ_S):
-                signature = await StoredSignature(self._store, model, serving.version, serving.files).read()
+                signature = await StoredSignature(self._node.files, model, serving.version, serving.files).read()
         except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
         return Replayer(
@@ -114,7 +106,7 @@ class ReplayService:
 
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
         """The version's records, and the nodes that may have more but did not send them."""
-        holders, members = {worker.node for worker in serving.workers}, self._members()
+        holders, members = {worker.node for worker in serving.workers}, self._node.members()
         silent = [member.name for member in members if not member.is_alive and member.node in holders]
         waiting = sorted((member for member in members if member.is_alive), key=lambda one: one.node not in holders)
         records, end_s = list[Record](), _now_s() + GATHER_S
@@ -129,7 +121,7 @@ class ReplayService:
 
     async def _ask(self, node: NodeId, serving: ModelRecord) -> list[Record]:
         content, request = bytearray(), AskRecords(serving.model, serving.version)
-        async with self._peers.to(node, Lane.BULK).open(RECORDS, request, timeout_s=ASK_S) as stream:
+        async with self._node.peers.to(node, Lane.BULK).open(RECORDS, request, timeout_s=ASK_S) as stream:
             while (item := await stream.receive()) is not None:
                 content += item.body
             await stream.response()
@@ -139,7 +131,9 @@ class ReplayService:
 
     async def _records(self, call: Call[AskRecords]) -> Empty:
         found = [self._ended[call.request].records] if call.request in self._ended else []
-        found += [one.replay.records() for one in self._channels if AskRecords(one.model, one.version) == call.request]
+        found += [
+            one.replay.records() for one in self._node.channels if AskRecords(one.model, one.version) == call.request
+        ]
         content = memoryview(msgspec.msgpack.encode(_recent(chain(*found))))
         for at in range(0, len(content), BODY_BYTES_ASSUMED):
             await call.send(content[at : at + BODY_BYTES_ASSUMED])
@@ -157,7 +151,7 @@ class ReplayService:
     def _ended_with(self, channel: ProcessChannel) -> dict[AskRecords, _Ended]:
         """What there is to keep if the process ends, without what no replay would use."""
         registry, version, oldest_s = (
-            self._cluster.machine.registry,
+            self._node.machine.registry,
             AskRecords(channel.model, channel.version),
             _now_s() - AGE_MAX_S,
         )

@@ -12,7 +12,8 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member, active
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Empty, Method, Role
 from idunno.wire.fan_out import ask_all
 
 TIMEOUT_S: Final = 0.3
@@ -29,25 +30,25 @@ HTTP_ADDRESSES: Final = Method("node.http", Empty, Addresses, Role.READER)
 
 
 class HttpAddresses:
-    """`mine`: the addresses of this node."""
+    """The HTTP addresses of all nodes. `mine`: the addresses of this node."""
 
-    def __init__(self, me: NodeId, mine: Callable[[], Addresses], peers: Peers, server: Registrar) -> None:
-        self._me, self._mine, self._peers = me, mine, peers
+    def __init__(self, node: NodeContext, mine: Callable[[], Addresses]) -> None:
+        self._node, self._mine = node, mine
         self._cache: dict[NodeId, tuple[Addresses, float]] = {}  # until when
-        server.register(HTTP_ADDRESSES, self._serve)
+        node.server.register(HTTP_ADDRESSES, self._serve)
 
     async def add_to(self, members: Sequence[Member]) -> list[Member]:
         """The members, with their addresses for HTTP."""
         now_s, shown = asyncio.get_running_loop().time(), active(members)
         self._cache = {node: entry for node, entry in self._cache.items() if node in shown and entry[1] > now_s}
         responses, silent = await ask_all(
-            (node for node in shown if node not in self._cache and node != self._me),
-            lambda node: self._peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=TIMEOUT_S),
+            (node for node in shown if node not in self._cache and node != self._node.id),
+            lambda node: self._node.peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=TIMEOUT_S),
         )
         self._cache |= {node: (response, now_s + KEPT_S) for node, response in responses.items()}
         self._cache |= dict.fromkeys(silent, (Addresses([]), now_s + KEPT_S))
-        if self._me in shown:
-            self._cache[self._me] = self._mine(), 0.0
+        if self._node.id in shown:
+            self._cache[self._node.id] = self._mine(), 0.0
         return [
             msgspec.structs.replace(member, http=" ".join(entry[0].http), urls=entry[0].urls)
             if (entry := self._cache.get(member.id))

@@ -6,12 +6,12 @@ from typing import Final
 
 import msgspec
 
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.canary.core.pairs import Sample
 from idunno.gateway.control.messages import RpcRequest
 from idunno.node.gateway.predictions import GatewayRpcs
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import APPLICATION_STATS, ApplicationStats, ByApplication, VariantStats
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import Call, Method, Role, left_s
 from idunno.wire.fan_out import ask_all
 
 OWN_STATS: Final = Method("application.own-figures", ByApplication, ApplicationStats, Role.NODE, provisional=True)
@@ -23,14 +23,14 @@ _COUNTS: Final = ("answered", "failed", "seconds", "compared", "different", "dev
 class AllStats:
     """Adds up what each present node has counted."""
 
-    def __init__(self, machine: ClusterStateMachine, rpcs: GatewayRpcs, peers: Peers, server: Registrar) -> None:
-        self._machine, self._rpcs, self._peers = machine, rpcs, peers
-        server.register(OWN_STATS, self._own)
-        server.register(APPLICATION_STATS, self._total)
+    def __init__(self, node: NodeContext, rpcs: GatewayRpcs) -> None:
+        self._node, self._rpcs = node, rpcs
+        node.server.register(OWN_STATS, self._own)
+        node.server.register(APPLICATION_STATS, self._total)
 
     async def _own(self, call: Call[ByApplication]) -> ApplicationStats:
         name, rollout = call.request.name, call.request.trial
-        if not self._machine.applications.find(name) and not self._machine.registry.find(name):
+        if not self._node.machine.applications.find(name) and not self._node.machine.registry.find(name):
             return ApplicationStats()  # there may be no gateway
         response, _ = await self._rpcs.call(
             RpcRequest(next(self._rpcs.numbers), name, rollout, True, left_s=left_s(call))
@@ -43,9 +43,10 @@ class AllStats:
         return (await self._rpcs.call(request))[0].pairs or Sample()
 
     async def _total(self, call: Call[ByApplication]) -> ApplicationStats:
-        roster = self._machine.roster
+        roster = self._node.machine.roster
         stats, silent = await ask_all(
-            roster.present_nodes(), lambda node: self._peers.to(node).call(OWN_STATS, call.request, timeout_s=TIMEOUT_S)
+            roster.present_nodes(),
+            lambda node: self._node.peers.to(node).call(OWN_STATS, call.request, timeout_s=TIMEOUT_S),
         )
         return _sum([*stats.values(), ApplicationStats(unreachable=list(map(roster.name, silent)))])
 

@@ -19,13 +19,13 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.disk import Disk
 from idunno.base.errors import CATCHING_UP, IdunnoError, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.node.directory.identity import Secrets
 from idunno.node.members.known_members import MemberDirectory
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Method, Role
 from idunno.wire.certificates import fingerprint, sign_for_hosts
 
 log = logging.getLogger("idunno.gateway")
@@ -71,21 +71,14 @@ def usable_hosts(names: Iterable[str]) -> list[str]:
 
 
 class HttpCertificate:
-    """`ca_key_pem` returns None on a node that does not hold the CA's key."""
+    """The HTTPS certificate. `ca_key_pem` returns None on a node that does not hold the CA's
+    key."""
 
     def __init__(
-        self,
-        me: NodeId,
-        held: Secrets,
-        ca_key_pem: Callable[[], bytes | None],
-        known: MemberDirectory,
-        disk: Disk,
-        peers: Peers,
-        server: Registrar,
+        self, node: NodeContext, held: Secrets, ca_key_pem: Callable[[], bytes | None], known: MemberDirectory
     ) -> None:
-        self._me, self._held, self._ca_key_pem, self._known = me, held, ca_key_pem, known
-        self._disk, self._peers, self._tasks = disk, peers, Tasks()
-        server.register(SIGN_HOSTS, self._serve)
+        self._node, self._held, self._ca_key_pem, self._known, self._tasks = node, held, ca_key_pem, known, Tasks()
+        node.server.register(SIGN_HOSTS, self._serve)
 
     async def start(self, names: Iterable[str]) -> str:
         """The path of a certificate for the node's key. It names these hosts, at once or as soon as
@@ -96,18 +89,18 @@ class HttpCertificate:
         try:
             stored = b""
             with suppress(NotFound):
-                stored = await self._disk.read_all(FILE, bytes_max=FILE_BYTES_MAX)
+                stored = await self._node.disk.read_all(FILE, bytes_max=FILE_BYTES_MAX)
             if not stored.startswith(self._first_line(hosts)):
                 if self._ca_key_pem() is not None:
-                    await self._store(hosts, self._sign(self._me, self._held.certificate_pem, hosts))
+                    await self._store(hosts, self._sign(self._node.id, self._held.certificate_pem, hosts))
                 else:
                     if not stored.startswith(self._origin()):  # else some of its names may still be right
-                        await self._disk.replace(FILE, self._held.certificate_pem)
+                        await self._node.disk.replace(FILE, self._held.certificate_pem)
                     self._tasks.begin(self._obtain(hosts), "HTTP certificate")
         except IdunnoError as error:  # a node with a full disk must start, or no file could be deleted
             log.warning("the HTTP certificate names no host until the next start", extra={"error": str(error)})
-            return self._disk.local_path("node.pem")
-        return self._disk.local_path(FILE)
+            return self._node.disk.local_path("node.pem")
+        return self._node.disk.local_path(FILE)
 
     async def stop(self) -> None:
         await self._tasks.end()
@@ -120,7 +113,7 @@ class HttpCertificate:
         return b"%b %b\n" % (self._origin(), " ".join(hosts).encode())
 
     async def _store(self, hosts: list[str], certificate_pem: bytes) -> None:
-        await self._disk.replace(FILE, self._first_line(hosts) + certificate_pem)
+        await self._node.disk.replace(FILE, self._first_line(hosts) + certificate_pem)
         log.info("HTTP certificate issued", extra={"hosts": " ".join(hosts)})
 
     async def _obtain(self, hosts: list[str]) -> None:
@@ -129,7 +122,7 @@ class HttpCertificate:
             why = "no voter is known"
             for voter in (member for member in self._known.members() if member.voter):
                 try:
-                    signed = await self._peers.to(voter.node).call(SIGN_HOSTS, request, timeout_s=ASK_S)
+                    signed = await self._node.peers.to(voter.node).call(SIGN_HOSTS, request, timeout_s=ASK_S)
                     return await self._store(hosts, signed.certificate_pem)
                 except IdunnoError as error:
                     why = f"{voter.name}: {error}"

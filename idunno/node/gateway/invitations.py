@@ -9,10 +9,10 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, PermissionDenied
-from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.gateway.control.messages import Invitation
 from idunno.node.directory.config import parse_address
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Empty, Method, Role
 
 log = logging.getLogger("idunno.gateway")
 
@@ -23,21 +23,15 @@ INVITE_S: Final = 3.0
 class GatewayInvitations:
     """`invite(name)` gets an invitation from this node's gateway for the node `name`."""
 
-    def __init__(
-        self,
-        roster: Callable[[], Roster],
-        invite: Callable[[str], Awaitable[Invitation]],
-        peers: Peers,
-        server: Registrar,
-    ) -> None:
-        self._roster, self._invite, self._peers = roster, invite, peers
-        server.register(INVITE, self._serve)
+    def __init__(self, node: NodeContext, invite: Callable[[str], Awaitable[Invitation]]) -> None:
+        self._node, self._invite = node, invite
+        node.server.register(INVITE, self._serve)
 
     async def fetch(self, name: str) -> Invitation:
         """The invitation has no port if the node is down."""
         try:
-            node = self._roster().resolve(name)
-            invitation = await self._peers.to(node.node).call(INVITE, Empty(), timeout_s=INVITE_S)
+            node = self._node.machine.roster.resolve(name)
+            invitation = await self._node.peers.to(node.node).call(INVITE, Empty(), timeout_s=INVITE_S)
         except IdunnoError as error:
             log.debug("no invitation to another gateway", extra={"node": name, "error": str(error)})
             return Invitation()
@@ -46,4 +40,4 @@ class GatewayInvitations:
     async def _serve(self, call: Call[Empty]) -> Invitation:
         if call.peer.node is None:
             raise PermissionDenied("only the gateways of nodes are invited")
-        return await self._invite(self._roster().name(call.peer.node))
+        return await self._invite(self._node.machine.roster.name(call.peer.node))

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, NotReady, PermissionDenied, Unavailable, from_code
 from idunno.base.ids import APPLICATION_PREFIX
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.ownership import unaccepted_owners
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.applications import variants
@@ -22,8 +21,9 @@ from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
 from idunno.models import options
 from idunno.node.gateway.relay import receive_all
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PREDICT_WITH_OPTIONS, PredictFile, Prediction
-from idunno.wire.calls import Call, Empty, Registrar, Role, left_s, send_all
+from idunno.wire.calls import Call, Empty, Role, left_s, send_all
 
 CHECK_S: Final = 0.5
 """How often a waiting request checks that the gateway still runs."""
@@ -97,16 +97,18 @@ class GatewayRpcs:
 
 
 class RpcPredictions:
-    def __init__(self, machine: ClusterStateMachine, gateway: Gateway, rpcs: GatewayRpcs, server: Registrar) -> None:
-        self._machine, self._gateway, self._rpcs = machine, gateway, rpcs
-        server.register(PREDICT_EACH, self._predict_each)
-        server.register(PREDICT, self._predict)
-        server.register(PREDICT_WITH_OPTIONS, self._predict)
+    """Passes the predictions that arrive as RPCs to the gateway."""
+
+    def __init__(self, node: NodeContext, gateway: Gateway, rpcs: GatewayRpcs) -> None:
+        self._node, self._gateway, self._rpcs = node, gateway, rpcs
+        node.server.register(PREDICT_EACH, self._predict_each)
+        node.server.register(PREDICT, self._predict)
+        node.server.register(PREDICT_WITH_OPTIONS, self._predict)
 
     async def _predict_each(self, call: Call[PredictEach]) -> Empty:
         self._gateway.check_caught_up()
         request, inputs = call.request, await receive_all(call.receive)
-        if others := unaccepted_owners(self._machine, request.model, request.owners):
+        if others := unaccepted_owners(self._node.machine, request.model, request.owners):
             raise PermissionDenied(
                 f"{request.model} now has code of {', '.join(others)}, which would see all messages: to allow "
                 f"that, run `idunno stream resume {request.stream}`"
@@ -127,9 +129,11 @@ class RpcPredictions:
         began_s = clock()
         content = await receive_all(call.receive)
         if not request.version and (named := request.model.removeprefix(APPLICATION_PREFIX)) != request.model:
-            request = replace(request, model=self._machine.applications.get(named).name)
-        application = None if request.version else self._machine.applications.find(request.model)
-        is_owner = not application and owns(self._machine, actor, self._machine.registry.get(request.model).model)
+            request = replace(request, model=self._node.machine.applications.get(named).name)
+        application = None if request.version else self._node.machine.applications.find(request.model)
+        is_owner = not application and owns(
+            self._node.machine, actor, self._node.machine.registry.get(request.model).model
+        )
         models = [variant.model for variant in variants(application)] or [request.model]
         if request.may_wait and (needs_s := deadline_s(map(self._gateway.route, models))) > DEADLINE_S:
             return Prediction(request.model, 0, 0, needs_s=needs_s)

@@ -15,13 +15,12 @@ from typing import Final, Protocol
 import msgspec
 
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, TooLarge, Unavailable, Unconfirmed
-from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.gateway.control.messages import Predict, Predicted
 from idunno.gateway.inference.core.request import BYTES_MAX
 from idunno.ipc.inference import decode_request
-from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Peers, Registrar, Role, left_s, send_all
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Role, left_s, send_all
 
 log = logging.getLogger("idunno.gateway")
 
@@ -45,23 +44,17 @@ class LocalGateway(Protocol):
 
 
 class Relay:
-    """`wake` loads a model that this node holds, within a timeout. It raises NotReady."""
+    """Relays batches between gateways. `wake` loads a model that this node holds, within a timeout.
+    It raises NotReady."""
 
     def __init__(
-        self,
-        me: NodeId,
-        machine: ClusterStateMachine,
-        gateway: LocalGateway,
-        peers: Peers,
-        server: Registrar,
-        *,
-        wake: Callable[[str, int, float], Awaitable[None]],
+        self, node: NodeContext, gateway: LocalGateway, *, wake: Callable[[str, int, float], Awaitable[None]]
     ) -> None:
         self._wake = wake
-        self._me, self._machine, self._gateway, self._peers = me, machine, gateway, peers
+        self._node, self._gateway = node, gateway
         self._tasks = Tasks()
         self._in_flight = Counter[str]()  # by node
-        server.register(RELAY_BATCH, self._serve)
+        node.server.register(RELAY_BATCH, self._serve)
 
     async def stop(self) -> None:
         await self._tasks.end()
@@ -91,12 +84,12 @@ class Relay:
 
     async def _call(self, batch: Predict, data: bytes) -> tuple[Predicted, bytes]:
         """The node may be this one: then nothing goes over the network."""
-        node = next((record.node for record in self._machine.roster.nodes() if record.name == batch.to), None)
+        node = next((record.node for record in self._node.machine.roster.nodes() if record.name == batch.to), None)
         is_sent = False  # the other node waits for the end of the data
         try:
             if node is None:
                 raise Unavailable(f"node {batch.to} has left the cluster")
-            caller = self._peers.to(node, Lane.CALLS if len(data) <= BODY_BYTES_MAX else Lane.BULK)
+            caller = self._node.peers.to(node, Lane.CALLS if len(data) <= BODY_BYTES_MAX else Lane.BULK)
             async with caller.open(RELAY_BATCH, batch, timeout_s=decode_request(batch.batch).left_s) as stream:
                 await send_all(stream.send, data)
                 is_sent = True
@@ -127,7 +120,7 @@ class Relay:
             try:
                 await self._wake(batch.model, batch.version, left_s(call))
             except NotReady as error:
-                raise NotReady(f"node {self._machine.roster.name(self._me)}: {error}") from error
+                raise NotReady(f"node {self._node.machine.roster.name(self._node.id)}: {error}") from error
         return await self._gateway.send_batch(batch, data, left_s(call))
 
 

@@ -6,12 +6,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import Call, Empty, Method, Role, left_s
 from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.gateway")
@@ -20,30 +20,24 @@ SYNC_ROUTES: Final = Method("routes.hear", Empty, Empty, Role.NODE, provisional=
 
 
 class RouteUpdates:
-    """`read` waits until this node's state machine has every acknowledged change. `sync_gateway`
-    sends the changes to the gateway."""
+    """Brings the routes of all gateways up to date. `sync_gateway` sends the changes to the
+    gateway."""
 
-    def __init__(
-        self,
-        read: Callable[[float], Awaitable[ClusterStateMachine]],
-        sync_gateway: Callable[[], None],
-        peers: Peers,
-        server: Registrar,
-    ) -> None:
-        self._read, self._sync_gateway, self._peers = read, sync_gateway, peers
-        server.register(SPREAD_NEWS, self._spread)
-        server.register(SYNC_ROUTES, self._sync)
+    def __init__(self, node: NodeContext, sync_gateway: Callable[[], None]) -> None:
+        self._node, self._sync_gateway = node, sync_gateway
+        node.server.register(SPREAD_NEWS, self._spread)
+        node.server.register(SYNC_ROUTES, self._sync)
 
     async def _spread(self, call: Call[Empty]) -> Empty:
-        roster = (await self._read(left_s(call))).roster
+        roster = (await self._node.cluster.read(left_s(call))).roster
         _, silent = await ask_all(
-            roster.present_nodes(), lambda node: self._peers.to(node).call(SYNC_ROUTES, Empty(), timeout_s=HEAR_S)
+            roster.present_nodes(), lambda node: self._node.peers.to(node).call(SYNC_ROUTES, Empty(), timeout_s=HEAR_S)
         )
         for node, error in silent.items():
             log.info("node will get a route change later", extra={"member": roster.name(node), "error": str(error)})
         return Empty()
 
     async def _sync(self, call: Call[Empty]) -> Empty:
-        await self._read(left_s(call))
+        await self._node.cluster.read(left_s(call))
         self._sync_gateway()
         return Empty()

@@ -12,9 +12,6 @@ from ipaddress import ip_address
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
-from idunno.coordinator.applier import Applier
-from idunno.coordinator.ports import Coordination
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
 from idunno.gateway.control.messages import GRPC, WEB_APP, Address, Listen, Readiness
 from idunno.gateway.http.cors import parse_origins
@@ -35,27 +32,19 @@ from idunno.node.gateway.route_updates import RouteUpdates
 from idunno.node.gateway.sockets import addresses, is_open, listen
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.core.common.messages import Demand
 from idunno.sdfs.client.file_client import FileClient
-from idunno.wire.calls import Peers
-from idunno.wire.server import Server
-from idunno.worker.hosting.channels import ProcessChannels
 
 
 class Serving:
-    """`key`: the path of the node's private key."""
+    """The node's side of online serving. `key`: the path of the node's private key."""
 
     def __init__(
         self,
-        me: NodeId,
+        node: NodeContext,
         config: NodeConfig,
-        machine: ClusterStateMachine,
-        applier: Applier,
-        peers: Peers,
-        server: Server,
         *,
-        cluster: Coordination,
-        channels: ProcessChannels,
         spawn: Spawn,
         pair: Pair,
         wake: Callable[[str, int, float], Awaitable[None]],
@@ -64,7 +53,7 @@ class Serving:
         store: FileClient | None = None,
         on_demand: Callable[[list[Demand]], None] | None = None,
     ) -> None:
-        self._config, self._machine, self._certificate, self._key = config, machine, certificate, key
+        self._node, self._config, self._certificate, self._key = node, config, certificate, key
         self._addresses: list[str] = []
         self._claims = ExitStack()  # they must outlast the gateway's sockets
         self._urls: dict[str, list[str]] = {}
@@ -72,26 +61,26 @@ class Serving:
         self.origins: list[str] = []
         """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
         self._bound: dict[str, tuple[str, int, Address]] = {}  # by HOST:PORT
-        self.http = HttpAddresses(me, lambda: Addresses(self._addresses, self._urls), peers, server)
+        self.http = HttpAddresses(node, lambda: Addresses(self._addresses, self._urls))
         self.gateway = GatewaySupervisor(
             config.name,
-            machine,
-            channels,
+            node.machine,
+            node.channels,
             spawn,
             relay=lambda batch, data: self._relay.submit(batch, data),
-            user_calls=UserCalls(me, cluster, server.serve_socket),
-            get_invitation=lambda node: invitations.fetch(node),
+            user_calls=UserCalls(node.id, node.cluster, node.server.serve_socket),
+            get_invitation=lambda other: invitations.fetch(other),
             on_demand=on_demand,
             store=store,
             pair=pair,
         )
         self.stats = self.gateway.stats
-        invitations = GatewayInvitations(lambda: machine.roster, self.stats.invitation, peers, server)
-        self._relay = Relay(me, machine, self.gateway, peers, server, wake=wake)
-        RpcPredictions(machine, self.gateway, self.gateway.rpcs, server)
-        self.take_pairs = AllStats(machine, self.gateway.rpcs, peers, server).take_pairs
-        RouteUpdates(cluster.read, self.gateway.sync, peers, server)
-        applier.subscribe(self.gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
+        invitations = GatewayInvitations(node, self.stats.invitation)
+        self._relay = Relay(node, self.gateway, wake=wake)
+        RpcPredictions(node, self.gateway, self.gateway.rpcs)
+        self.take_pairs = AllStats(node, self.gateway.rpcs).take_pairs
+        RouteUpdates(node, self.gateway.sync)
+        node.applier.subscribe(self.gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
     async def start(self) -> None:
         """Raises Conflict if a port is taken, and InvalidArgument for a bad certificate."""
@@ -141,7 +130,7 @@ class Serving:
     def judge_readiness(self, reachable: Collection[NodeId], *, is_quarantined: bool) -> None:
         """Call it when one of these, or the roster, has changed."""
         if not self._readiness.is_stopping:
-            self._readiness = readiness_of(self._machine, reachable, is_quarantined=is_quarantined)
+            self._readiness = readiness_of(self._node.machine, reachable, is_quarantined=is_quarantined)
             self.gateway.set_readiness(self._readiness)
 
     async def probe(self) -> dict[str, str]:

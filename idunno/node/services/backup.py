@@ -20,12 +20,12 @@ from idunno.base.ids import BlockId
 from idunno.base.version import VERSION
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
-from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.machine_snapshots import Fetch, holders, small_blocks
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.audit.service import record_change, record_export
+from idunno.node.system.context import NodeContext
 from idunno.sdfs.small.store import SmallStore
-from idunno.wire.calls import Call, Lane, Peers, Registrar
+from idunno.wire.calls import Call, Lane
 
 AT_ONCE_MAX: Final = 2
 READ_S: Final = 30.0
@@ -34,13 +34,11 @@ SMALLS_AT_ONCE: Final = 48
 
 
 class BackupService:
-    """`fetch` gets small contents from other nodes."""
+    """Serves backups. `fetch` gets small contents from other nodes."""
 
     def __init__(
         self,
-        coordinator: Coordinator,
-        peers: Peers,
-        registrar: Registrar,
+        node: NodeContext,
         small: SmallStore,
         fetch: Fetch,
         *,
@@ -48,10 +46,10 @@ class BackupService:
         ca_key_pem: Callable[[], bytes | None],
         secrets_key: Callable[[], Awaitable[bytes]],
     ) -> None:
-        self._coordinator, self._peers, self._small, self._fetch_small = coordinator, peers, small, fetch
+        self._node, self._small, self._fetch_small = node, small, fetch
         self._ca_pem, self._ca_key_pem, self._secrets_key = ca_pem, ca_key_pem, secrets_key
         self._running = 0
-        registrar.register(TAKE_BACKUP, self._take)
+        node.server.register(TAKE_BACKUP, self._take)
 
     async def _take(self, call: Call[TakeBackup]) -> BackupTaken:
         if self._running >= AT_ONCE_MAX:
@@ -61,26 +59,26 @@ class BackupService:
             if call.request.keys and self._ca_key_pem() is None:
                 return await self._pass_on(call)
             if call.request.keys:
-                await record_change(self._coordinator, call, "cluster.snapshot", "", "with keys")
+                await record_change(self._node.cluster, call, "cluster.snapshot", "", "with keys")
             else:
-                await record_export(self._coordinator, call, "cluster.snapshot")
+                await record_export(self._node.cluster, call, "cluster.snapshot")
             with self._small.pinned():  # keeps contents that are purged while this is sent
                 return await self._stream(call)
         finally:
             self._running -= 1
 
     async def _pass_on(self, call: Call[TakeBackup]) -> BackupTaken:
-        leader = self._coordinator.driver.leader
-        if leader is None or leader == self._coordinator.me or call.peer.node is not None:
+        leader = self._node.cluster.driver.leader
+        if leader is None or leader == self._node.cluster.me or call.peer.node is not None:
             raise NotReady("this node does not have the CA's key, and no leader is known that has it: try again later")
-        caller = self._peers.to(leader, Lane.BULK)
+        caller = self._node.peers.to(leader, Lane.BULK)
         async with caller.open(TAKE_BACKUP, call.request, timeout_s=call.remaining_s(), actor=call.actor) as stream:
             while (item := await stream.receive()) is not None:
                 await call.send(item.body, item.note)
             return await stream.response()
 
     async def _stream(self, call: Call[TakeBackup]) -> BackupTaken:
-        machine, missing = await self._coordinator.read(min(READ_S, call.remaining_s())), 0
+        machine, missing = await self._node.cluster.read(min(READ_S, call.remaining_s())), 0
         secrets_key = await self._secrets_key() if call.request.keys else b""
         roster = machine.roster
         head = b.Head(
@@ -133,7 +131,7 @@ class BackupService:
     async def _fetch(self, blocks: list[BlockId]) -> None:
         if blocks:
             with contextlib.suppress(IdunnoError):  # they count as missing, and the rest is still backed up
-                await self._fetch_small(blocks, holders(self._coordinator.machine))
+                await self._fetch_small(blocks, holders(self._node.machine))
 
 
 def _pages(machine: ClusterStateMachine, mentioned: list[BlockId]) -> Iterator[bytes]:

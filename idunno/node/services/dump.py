@@ -18,22 +18,21 @@ from typing import Any, Final
 import msgspec
 from blake3 import blake3
 
-from idunno.base.disk import Disk
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.version import VERSION
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator import backup_file
 from idunno.coordinator.api import DUMP, Dump, Dumped, DumpPart
-from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.audit.service import record_export
 from idunno.membership.detector import Membership
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.store.blocks import BlockStore
-from idunno.wire.calls import BODY_BYTES_MAX, Call, Lane, Peers, Registrar, pack
+from idunno.wire.calls import BODY_BYTES_MAX, Call, Lane, pack
 from idunno.wire.fan_out import ask_all
 from idunno.wire.server import Server
 
@@ -58,25 +57,16 @@ Parts = dict[str, bytes]
 
 
 class DumpService:
-    """`others` are the ids and names of the other members. `sources` are the parts that this node
-    can provide, by name."""
+    """Serves diagnostic dumps. `others` are the ids and names of the other members. `sources` are
+    the parts that this node can provide, by name."""
 
     def __init__(
-        self,
-        name: str,
-        cluster: Log,
-        disk: Disk,
-        peers: Peers,
-        registrar: Registrar,
-        *,
-        others: Callable[[], dict[NodeId, str]],
-        sources: Mapping[str, Callable[[], Any]],
+        self, node: NodeContext, *, others: Callable[[], dict[NodeId, str]], sources: Mapping[str, Callable[[], Any]]
     ) -> None:
-        self._name, self._machine, self._disk, self._peers = name, cluster.machine, disk, peers
-        self._cluster = cluster
+        self._node = node
         self._others, self._sources = others, sources
         self._running = 0
-        registrar.register(DUMP, self._dump)
+        node.server.register(DUMP, self._dump)
 
     async def _dump(self, call: Call[Dump]) -> Dumped:
         if self._running >= AT_ONCE_MAX:
@@ -84,17 +74,17 @@ class DumpService:
         self._running += 1
         try:
             if call.peer.node is None or not call.request.own:  # not again for each node's part
-                await record_export(self._cluster, call, "cluster.dump")
+                await record_export(self._node.cluster, call, "cluster.dump")
             return await (self._own(call) if call.request.own else self._gather(call))
         finally:
             self._running -= 1
 
     async def _own(self, call: Call[Dump]) -> Dumped:
-        await _send(call, self._name, await self._parts())
-        return Dumped(self._name, [self._name], {})
+        await _send(call, self._node.name, await self._parts())
+        return Dumped(self._node.name, [self._node.name], {})
 
     async def _gather(self, call: Call[Dump]) -> Dumped:
-        me = self._name
+        me = self._node.name
         await _send(call, me, await self._parts())
         index, digest, complete = await self._send_machine(call)
         names = self._others()
@@ -116,7 +106,7 @@ class DumpService:
     async def _ask(self, call: Call[Dump], other: NodeId) -> Parts:
         found: dict[str, bytearray] = {}
         size = 0
-        caller = self._peers.to(other, Lane.BULK)
+        caller = self._node.peers.to(other, Lane.BULK)
         async with caller.open(DUMP, Dump(own=True), timeout_s=NODE_S, actor=call.actor) as stream:
             while (item := await stream.receive()) is not None:
                 size += len(item.body)
@@ -143,7 +133,7 @@ class DumpService:
     async def _log(self) -> bytes:
         """The last whole lines of the node's log."""
         try:
-            file = await self._disk.open(LOG_PATH)
+            file = await self._node.disk.open(LOG_PATH)
         except (NotFound, IdunnoError):
             return b""
         try:
@@ -158,7 +148,7 @@ class DumpService:
 
     async def _send_machine(self, call: Call[Dump]) -> tuple[int, str, bool]:
         """Send the state machine. Returns its index, its digest, and whether all of it was sent."""
-        machine = self._machine
+        machine = self._node.machine
         index, hasher, size = int(machine.index), blake3(), 0
         loop = asyncio.get_running_loop()
         end_s = loop.time() + MACHINE_S
@@ -174,7 +164,7 @@ class DumpService:
             await asyncio.sleep(0)
         file = MACHINE_FILE if complete else CUT_FILE
         for page in sent:
-            await _send(call, self._name, {file: page})
+            await _send(call, self._node.name, {file: page})
         return index, hasher.hexdigest(), complete
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, PermissionDenied
-from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.records import awaits_example
 from idunno.features.audit.service import record_change
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import ByVersion
 from idunno.scheduler.api.calls import ByModel
 from idunno.scheduler.api.setup import RESTART, SETUP, AskSetup, Restarted, Setup
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import Call, Empty, Method, Role, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.proofs import Proofs
 
@@ -24,29 +24,29 @@ RESTART_HERE: Final = Method("node.restart-model", ByVersion, Empty, Role.NODE)
 class ModelSetups:
     """The handlers of both RPCs. The called node asks the workers."""
 
-    def __init__(self, name: str, cluster: Log, peers: Peers, server: Registrar, proofs: Proofs) -> None:
-        self._name, self._cluster, self._peers, self._proofs = name, cluster, peers, proofs
-        server.register(SETUP, self._setup)
-        server.register(RESTART, self._restart)
-        server.register(RESTART_HERE, self._restart_here)
+    def __init__(self, node: NodeContext, proofs: Proofs) -> None:
+        self._node, self._proofs = node, proofs
+        node.server.register(SETUP, self._setup)
+        node.server.register(RESTART, self._restart)
+        node.server.register(RESTART_HERE, self._restart_here)
 
     async def _setup(self, call: Call[AskSetup]) -> Setup:
         model, version = call.request.model, call.request.version
         if call.request.own:
             step = self._proofs.agent.progress(model, version)
-            return Setup({self._name: step} if step else {})
-        record = self._cluster.machine.registry.version(model, version)
+            return Setup({self._node.name: step} if step else {})
+        record = self._node.machine.registry.version(model, version)
         nodes = [worker.node for worker in record.workers if worker.state == "assigned"] if record else []
         request = AskSetup(model, version, own=True)
         # The state of the model reports a lost worker.
         setups, _ = await ask_all(
-            nodes[:ASKED_MAX], lambda node: self._peers.to(node).call(SETUP, request, timeout_s=ASK_S)
+            nodes[:ASKED_MAX], lambda node: self._node.peers.to(node).call(SETUP, request, timeout_s=ASK_S)
         )
         return Setup({name: step for setup in setups.values() for name, step in setup.steps.items()})
 
     async def _restart(self, call: Call[ByModel]) -> Restarted:
         """Failed workers go first, so that they can serve while the others restart."""
-        model, machine = call.request.model, await self._cluster.read(left_s(call))
+        model, machine = call.request.model, await self._node.cluster.read(left_s(call))
         serving, present = machine.registry.get(model), machine.roster.present_nodes()
         if not owns(machine, call.actor, model):
             raise PermissionDenied(f"only the owners of {model} and admins may restart it: ask {serving.owner}")
@@ -54,12 +54,14 @@ class ModelSetups:
         steps = [(one.version, worker) for one in versions for worker in one.workers if worker.node in present]
         if not steps:
             raise Conflict(f"{model} has no worker that could restart it: see `idunno explain {model}`")
-        await record_change(self._cluster, call, "model.restart", model, owner=serving.owner)
+        await record_change(self._node.cluster, call, "model.restart", model, owner=serving.owner)
         done, errors = set[str](), list[str]()
         for version, worker in sorted(steps, key=lambda step: step[1].state == "ready"):
             name = machine.roster.name(worker.node)
             try:
-                await self._peers.to(worker.node).call(RESTART_HERE, ByVersion(model, version), timeout_s=left_s(call))
+                await self._node.peers.to(worker.node).call(
+                    RESTART_HERE, ByVersion(model, version), timeout_s=left_s(call)
+                )
                 done.add(name)
             except IdunnoError as error:
                 errors.append(f"{name} could not restart version {version}: {error}")

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, Unavailable
 from idunno.base.times import iso_time
-from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.api import (
     MEMBER_EVENTS,
     MEMBERS,
@@ -50,10 +49,11 @@ from idunno.node.services.status_report import (
     state_since_ms,
     status,
 )
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.service import SchedulerService
 from idunno.scheduler.state.views import is_loading, model_info, versions_that_can_serve, why_not_called
 from idunno.sdfs.leader.leader import Leading
-from idunno.wire.calls import Actor, Call, Empty, Peers, Registrar, Role
+from idunno.wire.calls import Actor, Call, Empty, Role
 
 log = logging.getLogger("idunno.node")
 
@@ -70,23 +70,18 @@ class Problems(NamedTuple):
 
 
 class StatusService:
-    """`now_ms`: state machine time. `shortage`, `clock_problem` and `loop_late` report this
-    machine's problems. `http` adds the nodes' HTTP addresses."""
+    """Serves status and members. `shortage`, `clock_problem` and `loop_late` report this machine's
+    problems. `http` adds the nodes' HTTP addresses."""
 
     def __init__(
         self,
-        name: str,
-        machine: ClusterStateMachine,
-        driver: RaftDriver,
+        node: NodeContext,
         membership: Membership,
         known: MemberDirectory,
-        peers: Peers,
-        registrar: Registrar,
         *,
         files: Leading,
         scheduler: SchedulerService,
         health: HealthExchange,
-        now_ms: Callable[[], int],
         shortage: Callable[[], str],
         clock_problem: Callable[[], str],
         loop_late: Callable[[], dict[str, int]],
@@ -98,36 +93,36 @@ class StatusService:
     ) -> None:
         self._http, self._http_warnings, self._streams = http, http_warnings, streams
         self._schedules, self._health, self._clones = schedules, health, clones
-        self._name, self._machine, self._driver, self._membership = name, machine, driver, membership
-        self._known, self._peers, self._files, self._scheduler = known, peers, files, scheduler
-        self._now_ms, self._releases = now_ms, NodeReleases(machine, peers)
+        self._node, self._membership, self._known = node, membership, known
+        self._files, self._scheduler = files, scheduler
+        self._releases = NodeReleases(node.machine, node.peers)
         self._shortage, self._clock_problem, self._loop_late = shortage, clock_problem, loop_late
-        registrar.register(MEMBERS, self._members)
-        registrar.register(MEMBER_EVENTS, self._events)
-        registrar.register(STATUS, self._status)
-        registrar.register(KNOWN_MEMBERS, self._known_members)
+        node.server.register(MEMBERS, self._members)
+        node.server.register(MEMBER_EVENTS, self._events)
+        node.server.register(STATUS, self._status)
+        node.server.register(KNOWN_MEMBERS, self._known_members)
 
     def own_status(self, *, every_problem: bool = False) -> StatusResponse:
         """The status from what this node knows without asking others."""
-        leader_view = self._leader_view(errors=True) if self._driver.is_leader else None
+        leader_view = self._leader_view(errors=True) if self._node.driver.is_leader else None
         streams = self._streams.own_view() if self._streams else []
         return status(self._seen(leader_view, streams), every_problem=every_problem)
 
     async def problems(self) -> Problems:
         """The problems of the whole cluster on the leader, and those that it can see elsewhere."""
-        streams = await self._streams.overview() if self._streams and self._driver.is_leader else []
-        view = self._leader_view(errors=False) if self._driver.is_leader else None
+        streams = await self._streams.overview() if self._streams and self._node.driver.is_leader else []
+        view = self._leader_view(errors=False) if self._node.driver.is_leader else None
         entries = status(self._seen(view, streams), every_problem=True).attention
         return Problems(entries, view is not None and not view.recovering and self._health.is_complete)
 
     def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
-        roster, driver = self._machine.roster.nodes(), self._driver
-        rows = members(roster, view, driver.me, driver.leader, self._now_ms(), self._releases.of)
+        roster, driver = self._node.machine.roster.nodes(), self._node.driver
+        rows = members(roster, view, driver.me, driver.leader, self._node.now_ms(), self._releases.of)
         return MembersResponse(list(map(self._with_resources, rows)), has_releases=True)
 
     def _with_resources(self, member: Member) -> Member:
-        has = self._machine.roster.resources(member.id)
+        has = self._node.machine.roster.resources(member.id)
         return replace(
             member, labels=list(has.labels), cpus=has.cpus, memory_bytes=has.memory_bytes, devices=list(has.devices)
         )
@@ -143,14 +138,14 @@ class StatusService:
     def members_since(self) -> dict[str, float]:
         """When each member entered its state, in seconds since 1970, by name."""
         view = {member.node: member for member in self._membership.view()}
-        return {one.name: state_since_ms(one, view.get(one.node)) / 1000 for one in self._machine.roster.nodes()}
+        return {one.name: state_since_ms(one, view.get(one.node)) / 1000 for one in self._node.machine.roster.nodes()}
 
     async def _members(self, call: Call[Members]) -> MembersResponse:
         await self.learn_releases()
         response = self.own_members()
         if not response.members:  # not even this node: a user would believe an empty table
             raise Unavailable(
-                f"node {self._name} has not heard from the cluster since its start, "
+                f"node {self._node.name} has not heard from the cluster since its start, "
                 "so it does not know the members; try another node, or see `idunno status`"
             )
         return response if self._http is None else replace(response, members=await self._http(response.members))
@@ -179,16 +174,20 @@ class StatusService:
         return replace(response, attention=merged(response.attention))
 
     async def _view_for(self, call: Call[Status]) -> LeaderView | None:
-        if self._driver.is_leader:
+        if self._node.driver.is_leader:
             return self._leader_view(errors=call.actor.may(Role.ADMIN))
-        return await self._ask_leader(call.actor) if self._driver.leader is not None and not call.request.own else None
+        return (
+            await self._ask_leader(call.actor)
+            if self._node.driver.leader is not None and not call.request.own
+            else None
+        )
 
     async def _ask_leader(self, actor: Actor) -> LeaderView | None:
-        leader = self._driver.leader
+        leader = self._node.driver.leader
         assert leader is not None
         request = Status(own=True, every_problem=True)
         try:
-            response = await self._peers.to(leader).call(STATUS, request, timeout_s=LEADER_S, actor=actor)
+            response = await self._node.peers.to(leader).call(STATUS, request, timeout_s=LEADER_S, actor=actor)
         except IdunnoError as error:
             log.info("leader did not complete status", extra={"error": str(error)})
             return None
@@ -210,7 +209,7 @@ class StatusService:
 
     def _leader_view(self, *, errors: bool) -> LeaderView:
         """`errors`: with the workers' last errors, which may hold a user's data."""
-        lag = {self._known.name(follower): behind for follower, behind in self._driver.lag().items()}
+        lag = {self._known.name(follower): behind for follower, behind in self._node.driver.lag().items()}
         leading = self._files
         # Until the leader has taken over, its state machine may be as old as its start: with an old
         # roster, or an empty one.
@@ -242,18 +241,18 @@ class StatusService:
     def _seen(
         self, leader_view: LeaderView | None, streams: list[StreamInfo], actor: Actor | None = None
     ) -> StatusInputs:
-        machine = self._machine
+        machine = self._node.machine
         tasks = machine.ledger.unfinished_tasks()
         reported = self._health.problems(leader_view.problems if leader_view else None)
         reported += [refused_clone(node, address) for node, address in self._clones().items()]
         reported += failing_targets(machine.secrets)
         return StatusInputs(
             cluster=machine.roster.cluster,
-            me=self._driver.me,
-            leader=self._driver.leader,
-            term=self._driver.term,
-            commit=self._driver.commit,
-            applied=self._driver.applied_index,
+            me=self._node.driver.me,
+            leader=self._node.driver.leader,
+            term=self._node.driver.term,
+            commit=self._node.driver.commit,
+            applied=self._node.driver.applied_index,
             roster=machine.roster.nodes(),
             view={member.node: member for member in self._membership.view()},
             files=machine.namespace.files,
@@ -262,10 +261,10 @@ class StatusService:
             models=dict(Counter(model.state for model in machine.registry.models())),
             tasks={"ready": tasks.ready, "success": tasks.success, "failed": tasks.failed},
             rates=self._scheduler.rates(),
-            stopped_applying=self._driver.problem or "",
+            stopped_applying=self._node.driver.problem or "",
             leader_view=leader_view,
             machine_version=machine.roster.machine_version,
-            now_ms=self._now_ms(),
+            now_ms=self._node.now_ms(),
             loop_late=self._loop_late(),
             shortage=self._shortage(),
             clock_problem=self._clock_problem(),

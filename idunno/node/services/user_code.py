@@ -6,23 +6,21 @@ from typing import Final
 
 from idunno.base.ids import Index, NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, VersionMade
 from idunno.features.training.api import CONVERSION, PREFIX
 from idunno.features.training.service.attempt import Attempts
 from idunno.features.training.service.handlers import TrainingService
 from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records
-from idunno.features.training.service.trainer import Coordinator, Trainer
+from idunno.features.training.service.trainer import Trainer
 from idunno.node.directory.config import NodeConfig, parse_size
+from idunno.node.system.context import NodeContext
 from idunno.node.system.memory import Memory
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.memory_guard import MemoryGuard
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.placement.holders import eligible
-from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.training_names import CONVERSIONS, TRAININGS
-from idunno.wire.calls import Peers, Registrar
 from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
 
@@ -44,47 +42,27 @@ def node_sandboxes(directory: Path, config: NodeConfig, memory: Memory) -> Sandb
 class UserCode:
     """`sandboxes`: None in a simulated world, whose models bring no code."""
 
-    def __init__(
-        self,
-        me: NodeId,
-        boot: int,
-        config: NodeConfig,
-        cluster: Coordinator,
-        applier: Applier,
-        peers: Peers,
-        server: Registrar,
-        *,
-        sandboxes: Sandboxes | None,
-        files: FileClient,
-        cores: int,
-    ) -> None:
-        machine = cluster.machine
-        self._config, self._cluster, self._sandboxes = config, cluster, sandboxes
+    def __init__(self, node: NodeContext, config: NodeConfig, *, sandboxes: Sandboxes | None, cores: int) -> None:
+        machine = node.machine
+        self._node, self._config, self._sandboxes = node, config, sandboxes
         self.of_models = ModelCode()
         self._trainers: list[Trainer] = []
         self._tasks = Tasks()
         if sandboxes is not None:
             bytes_max = parse_size("environments_disk", config.environments_disk)
             self.of_models = environments = Environments(
-                sandboxes, files, machine, bytes_max=bytes_max, model_network=config.model_network
+                sandboxes, node.files, machine, bytes_max=bytes_max, model_network=config.model_network
             )
-            records, attempts = Records(files, machine), Attempts(sandboxes, environments, files, machine, cores=cores)
+            records = Records(node.files, machine)
+            attempts = Attempts(sandboxes, environments, node.files, machine, cores=cores)
             self._trainers = [
                 Trainer(
-                    me,
-                    boot,
-                    cluster,
-                    peers.to(me),
-                    records,
-                    attempts,
-                    prefix=prefix,
-                    eligible=self._eligible,
-                    takes=environments.takes_code_of,
+                    node, records, attempts, prefix=prefix, eligible=self._eligible, takes=environments.takes_code_of
                 )
                 for prefix in (PREFIX, CONVERSION)
             ]
-            TrainingService(cluster, records, peers, server, self._output)
-            applier.subscribe(self._follow, VersionMade, RosterChanged)
+            TrainingService(node, records, self._output)
+            node.applier.subscribe(self._follow, VersionMade, RosterChanged)
 
     def start(self) -> None:
         if self._sandboxes is not None:
@@ -103,8 +81,8 @@ class UserCode:
         return next(filter(None, (trainer.output(training) for trainer in self._trainers)), None)
 
     def _eligible(self) -> list[NodeId]:
-        leader = self._cluster.driver.leader or NodeId("")
-        return eligible(self._cluster.machine.roster.nodes(), leader, self._config.scheduler_works)
+        leader = self._node.driver.leader or NodeId("")
+        return eligible(self._node.machine.roster.nodes(), leader, self._config.scheduler_works)
 
     def _follow(self, index: Index, effect: Effect) -> None:
         if not isinstance(effect, VersionMade) or effect.name.startswith((TRAININGS, CONVERSIONS)):

@@ -11,9 +11,9 @@ from typing import Final
 
 from idunno.base.errors import Corrupt, Incompatible
 from idunno.base.ids import NodeId
-from idunno.coordinator.ports import Coordination
 from idunno.gateway.control.node_api import DEAL_ITEMS, Dealt, Items
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Method, Role
 from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
@@ -23,15 +23,15 @@ TIMEOUT_S: Final = 2.0
 
 
 class WorkerCheck:
-    def __init__(self, coordinator: Coordination, peers: Peers, server: Registrar) -> None:
-        self._coordinator, self._peers = coordinator, peers
-        server.register(DEAL_ITEMS, self._deal)
-        server.register(ECHO_ITEMS, self._echo)
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        node.server.register(DEAL_ITEMS, self._deal)
+        node.server.register(ECHO_ITEMS, self._echo)
 
     async def _deal(self, call: Call[Items]) -> Dealt:
-        roster = self._coordinator.machine.roster
+        roster = self._node.machine.roster
         names = {record.node: record.name for record in roster.nodes() if record.presence != "stopped"}
-        workers = [node for node in names if node != self._coordinator.driver.leader] or list(names)
+        workers = [node for node in names if node != self._node.cluster.driver.leader] or list(names)
         hands = {node: Items(call.request.items[at :: len(workers)]) for at, node in enumerate(workers)}
         counts, errors = await ask_all(workers, lambda node: self._send(node, hands[node]))
         for node, error in errors.items():
@@ -40,7 +40,7 @@ class WorkerCheck:
 
     async def _send(self, node: NodeId, hand: Items) -> int:
         with suppress(Incompatible):  # an earlier release has responded that it lacks the method
-            if await self._peers.to(node).call(ECHO_ITEMS, hand, timeout_s=TIMEOUT_S) != hand:
+            if await self._node.peers.to(node).call(ECHO_ITEMS, hand, timeout_s=TIMEOUT_S) != hand:
                 raise Corrupt("it returned other items than it got")
         return len(hand.items)
 

@@ -12,6 +12,6 @@ from tests.simulation.fakes.stores import Lake, SimExternal
 async def test_contract(tmp_path, root):
     async with running(tmp_path) as nodes:
         service = nodes.service
-        service._external = service._probes._external = SimExternal(Lake(latency_s=0), service._disk)
+        service._external = service._probes._external = SimExternal(Lake(latency_s=0), service._node.disk)
         await nodes.add(root, root)
         await check_contract(nodes, root)

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Final
@@ -14,11 +13,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFound, PermissionDenied
-from idunno.base.ids import APPLICATION_PREFIX, Index, NodeId
+from idunno.base.ids import APPLICATION_PREFIX, Index
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.base.times import iso_time
-from idunno.coordinator.applier import Applier
-from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.schema.effects import (
     ApplicationChanged,
@@ -37,12 +34,11 @@ from idunno.features.accuracy.service.store import PREDICTIONS, Store, folder
 from idunno.features.audit.service import record_change
 from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric, Metrics
 from idunno.node.gateway.serving import Serving
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
-from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s, send_all
+from idunno.wire.calls import Call, Empty, Method, Role, left_s, send_all
 from idunno.wire.fan_out import ask_all
 from idunno.wire.http_keys import is_limited
-from idunno.worker.storage.stored_files import Files
 
 log = logging.getLogger("idunno.node")
 
@@ -57,32 +53,22 @@ FLUSH: Final = Method("accuracy.flush", ByModel, Empty, Role.NODE, provisional=T
 
 
 class AccuracyService:
-    def __init__(
-        self,
-        me: NodeId,
-        coordinator: Coordination,
-        applier: Applier,
-        serving: Serving,
-        peers: Peers,
-        server: Registrar,
-        *,
-        files: Files,
-        offload: Offload,
-        rng: random.Random,
-    ) -> None:
-        self._me, self._coordinator, self._serving, self._peers, self._rng = me, coordinator, serving, peers, rng
-        self._store = Store(coordinator, files, offload, rng)
-        self._writer = SegmentWriter(self._store, coordinator.now_ms)
+    """Stores the responses of tracked models, and serves the RPCs on their accuracy."""
+
+    def __init__(self, node: NodeContext, serving: Serving) -> None:
+        self._node, self._serving = node, serving
+        self._store = Store(node.cluster, node.files, node.offload, node.rng)
+        self._writer = SegmentWriter(self._store, node.now_ms)
         self._changed, self._tasks = asyncio.Event(), Tasks()
         serving.gateway.on_kept = self._writer.add
-        applier.subscribe(self._follow, VersionMade, FileDeleted, RosterChanged)
-        server.register(api.TRACK, self._track)
-        server.register(api.ACCURACY, self._accuracy)
-        server.register(api.ACCURACY_METRICS, self._metrics)
-        server.register(api.SEGMENTS, self._segments)
-        server.register(api.SEGMENT, self._segment)
-        server.register(api.SCORE, self._score)
-        server.register(FLUSH, self._flush)
+        node.applier.subscribe(self._follow, VersionMade, FileDeleted, RosterChanged)
+        node.server.register(api.TRACK, self._track)
+        node.server.register(api.ACCURACY, self._accuracy)
+        node.server.register(api.ACCURACY_METRICS, self._metrics)
+        node.server.register(api.SEGMENTS, self._segments)
+        node.server.register(api.SEGMENT, self._segment)
+        node.server.register(api.SCORE, self._score)
+        node.server.register(FLUSH, self._flush)
 
     def start(self) -> None:
         self._tasks.begin(self._writer.run(), "kept predictions")
@@ -108,7 +94,7 @@ class AccuracyService:
 
     async def _check(self, call: Call[Any]) -> str:
         """Returns the subject. Raises NotFound, PermissionDenied."""
-        machine = await self._coordinator.read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         subject = subjects.subject_of(machine, call.request.model)
         if (record := subjects.find_record(machine, subject)) and not permissions.owns(machine, call.actor, subject):
             what = subject.replace(APPLICATION_PREFIX, "application ") if ":" in subject else f"model {subject}"
@@ -120,10 +106,10 @@ class AccuracyService:
     async def _record(self, call: Call[Any], subject: str, action: str, detail: str = "") -> None:
         name, record = (
             subject.removeprefix(APPLICATION_PREFIX),
-            subjects.find_record(self._coordinator.machine, subject),
+            subjects.find_record(self._node.machine, subject),
         )
         kind = "model" if name == subject else "application"
-        await record_change(self._coordinator, call, f"{kind}.{action}", name, detail, record.owner if record else "")
+        await record_change(self._node.cluster, call, f"{kind}.{action}", name, detail, record.owner if record else "")
 
     async def _tracked(self, call: Call[Any]) -> tuple[str, State]:
         model = await self._check(call)
@@ -137,18 +123,18 @@ class AccuracyService:
     async def _track(self, call: Call[api.Track]) -> Empty:
         model, tracking = await self._check(call), call.request.tracking
         if tracking is None:
-            if self._coordinator.machine.namespace.find(tracking_name(model)) is not None:
+            if self._node.machine.namespace.find(tracking_name(model)) is not None:
                 await self._record(call, model, "untrack")
             await self._store.delete(tracking_name(model))
             return Empty()
-        machine, owner = self._coordinator.machine, self._store.application_owner(model)
+        machine, owner = self._node.machine, self._store.application_owner(model)
         if machine.roster.machine_version < (needed := 7 if owner else 6):
             raise Incompatible(
                 f"tracking needs state machine version {needed}: upgrade all nodes, then run `idunno upgrade`"
             )
         sheets.check(tracking)
         oldest = min((record.version for record in machine.registry.versions(model)), default=0)
-        epoch = f"{self._rng.getrandbits(48):012x}"
+        epoch = f"{self._node.rng.getrandbits(48):012x}"
         new = State(tracking, epoch, dict.fromkeys((REQUESTS, JOBS), Expired()), oldest, owner)
 
         def change(state: State | None) -> State:
@@ -171,7 +157,7 @@ class AccuracyService:
         return replace(report, days=days, online=online)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
-        machine = self._coordinator.machine
+        machine = self._node.machine
         existing = (model for model in self._store.models() if subjects.find_record(machine, model))
         models = [model for model in existing if permissions.owns(machine, call.actor, model)][:METRICS_MODELS_MAX]
         return Metrics(list(_metrics(await asyncio.gather(*map(self.report, models)))))
@@ -181,17 +167,15 @@ class AccuracyService:
         if call.request.flush:
             # A stopped node has stored everything. A failed one may be back, and serve requests,
             # before the roster says so.
-            nodes = {
-                one.node: one.name for one in self._coordinator.machine.roster.nodes() if one.presence != "stopped"
-            }
+            nodes = {one.node: one.name for one in self._node.machine.roster.nodes() if one.presence != "stopped"}
             _, silent = await ask_all(
-                nodes, lambda node: self._peers.to(node).call(FLUSH, ByModel(model), timeout_s=FLUSH_S)
+                nodes, lambda node: self._node.peers.to(node).call(FLUSH, ByModel(model), timeout_s=FLUSH_S)
             )
             unreachable = [nodes[node] for node in silent]
-            await self._coordinator.read(left_s(call))
+            await self._node.cluster.read(left_s(call))
         below, after_ms = folder(model, state, PREDICTIONS), self._closed_ms(state, REQUESTS)
         names = [name.removeprefix(below) for name in self._store.sizes(below) if sheets.time_of(name) > after_ms]
-        deciders = subjects.deciders_of(self._coordinator.machine, model)
+        deciders = subjects.deciders_of(self._node.machine, model)
         return Segments(
             state.tracking,
             names,
@@ -209,12 +193,12 @@ class AccuracyService:
     async def _segment(self, call: Call[api.GetSegment]) -> Empty:
         model, state = await self._tracked(call)
         name = folder(model, state, PREDICTIONS) + call.request.name
-        content = (await self._store.read(name))[0] if self._coordinator.machine.namespace.find(name) else b""
+        content = (await self._store.read(name))[0] if self._node.machine.namespace.find(name) else b""
         await send_all(call.send, content)
         return Empty()
 
     async def _score(self, call: Call[api.Score]) -> Scored:
-        (model, state), request, machine = await self._tracked(call), call.request, self._coordinator.machine
+        (model, state), request, machine = await self._tracked(call), call.request, self._node.machine
         # Older nodes would fail on a day that has only such rows.
         unanswered = request.unanswered if machine.roster.machine_version >= 7 else {}
         if request.job:
@@ -239,7 +223,7 @@ class AccuracyService:
     # -- expiry ------------------------------------------------------------------------------------
 
     def _closed_ms(self, state: State, source: str) -> int:
-        return max(state.expired[source].closed_ms, sheets.too_old_ms(state.tracking, self._coordinator.now_ms()))
+        return max(state.expired[source].closed_ms, sheets.too_old_ms(state.tracking, self._node.now_ms()))
 
     def _follow(self, index: Index, effect: Effect) -> None:
         if not isinstance(effect, VersionMade | FileDeleted):
@@ -260,11 +244,11 @@ class AccuracyService:
             await is_set_within(self._changed, EXPIRE_S if self._store.models() else None)
             self._changed.clear()
             models = self._store.models()
-            for model in models if self._coordinator.driver.leader == self._me else ():
+            for model in models if self._node.cluster.driver.leader == self._node.id else ():
                 try:
-                    if subjects.find_record(self._coordinator.machine, model) is None:  # removed while tracking began
+                    if subjects.find_record(self._node.machine, model) is None:  # removed while tracking began
                         await self._stop_if_undeployed(model)
-                    await self._store.expire(model, self._coordinator.now_ms())
+                    await self._store.expire(model, self._node.now_ms())
                 except IdunnoError as error:
                     log.warning("predictions not expired yet", extra={"model": model, "error": str(error)})
                     self._changed.set()
@@ -272,7 +256,7 @@ class AccuracyService:
                 await asyncio.sleep(EXPIRE_PAUSE_S)
 
     async def _stop_if_undeployed(self, model: str) -> None:
-        machine = await self._coordinator.read(FLUSH_S)
+        machine = await self._node.cluster.read(FLUSH_S)
         if subjects.find_record(machine, model) is None and machine.namespace.find(tracking_name(model)) is not None:
             await self._store.delete(tracking_name(model))
 

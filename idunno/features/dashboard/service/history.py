@@ -15,14 +15,14 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.disk import Disk
 from idunno.base.errors import IdunnoError, NotFound, NotReady
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.schema.effects import Effect, TaskCompleted
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, Day, Traffic, together
 from idunno.gateway.inference.core.stats import Counts
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Method, Role
 from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
@@ -43,43 +43,35 @@ STEP: Final = Method("node.traffic", Step, Traffic, Role.NODE)
 
 
 class History:
-    """`counts`: those of this node's gateway. `now_s`: seconds since 1970."""
+    """The traffic of the last day. `counts`: those of this node's gateway."""
 
     def __init__(
-        self,
-        me: NodeId,
-        disk: Disk,
-        peers: Peers,
-        server: Registrar,
-        *,
-        counts: Callable[[], Awaitable[list[Counts]]],
-        members: Callable[[], list[Member]],
-        now_s: Callable[[], float],
+        self, node: NodeContext, *, counts: Callable[[], Awaitable[list[Counts]]], members: Callable[[], list[Member]]
     ) -> None:
-        self._me, self._disk, self._peers = me, disk, peers
-        self._counts, self._members, self._now_s = counts, members, now_s
+        self._node = node
+        self._counts, self._members = counts, members
         self.day = Day()
         self.queries = 0
         """The job rows that this node has processed since it started."""
         self.waiting: dict[str, int] = {}
         """Requests by model, at the last poll."""
-        self._began_s, self._counted_queries = now_s(), 0
+        self._began_s, self._counted_queries = node.now_s(), 0
         self._polls: deque[tuple[float, dict[str, Traffic]]] = deque([(self._began_s, {})], maxlen=64)
         self._minute: deque[dict[str, Traffic]] = deque([{}], maxlen=MINUTE_S // FINE_STEP_S + 1)
         """The totals at the end of each fine step of the last minute."""
         self._is_read = self._is_dirty = False
-        server.register(STEP, self._step)
+        node.server.register(STEP, self._step)
 
     def follow(self, index: Index, effect: Effect) -> None:
         # After a start, the log is applied again with its old tasks.
-        if isinstance(effect, TaskCompleted) and effect.node == self._me and effect.at_ms >= self._began_s * 1000:
+        if isinstance(effect, TaskCompleted) and effect.node == self._node.id and effect.at_ms >= self._began_s * 1000:
             self.queries += effect.queries
 
     async def poll(self) -> dict[str, Traffic]:
         """Count what is new. Returns the requests of each model that had some in about the last
         WINDOW_S."""
         counts = await self._counts()
-        now_s, (last_s, last) = self._now_s(), self._polls[-1]
+        now_s, (last_s, last) = self._node.now_s(), self._polls[-1]
         # Without counts the gateway may only be late, and what it has reported must not count
         # again.
         totals = (
@@ -105,20 +97,20 @@ class History:
     async def run(self) -> None:
         """Until it is cancelled."""
         await self._read()
-        minute = self._now_s() // MINUTE_S
+        minute = self._node.now_s() // MINUTE_S
         while True:
-            await asyncio.sleep(FINE_STEP_S - self._now_s() % FINE_STEP_S + 0.005)  # a timer may fire early
+            await asyncio.sleep(FINE_STEP_S - self._node.now_s() % FINE_STEP_S + 0.005)  # a timer may fire early
             await self.poll()
             self._minute.append(self._polls[-1][1])
-            if minute != self._now_s() // MINUTE_S:
-                minute = self._now_s() // MINUTE_S
+            if minute != self._node.now_s() // MINUTE_S:
+                minute = self._node.now_s() // MINUTE_S
                 await self._collect()
                 if self._is_dirty:
                     await self.save()
 
     async def _collect(self) -> None:
-        others = [one for one in self._members() if one.id != self._me]
-        for step, owing in self.day.due([one.id for one in others], self._now_s()).items():
+        others = [one for one in self._members() if one.id != self._node.id]
+        for step, owing in self.day.due([one.id for one in others], self._node.now_s()).items():
             asked = [node for node in active(others) if node in owing]
             if asked or step not in self.day.others:
                 parts, _ = await ask_all(asked, partial(self._ask, Step(step)))  # silent nodes still owe it
@@ -129,13 +121,13 @@ class History:
         self._is_dirty = False
         try:
             if self._is_read:
-                await self._disk.replace(FILE, msgspec.json.encode(self.day))
+                await self._node.disk.replace(FILE, msgspec.json.encode(self.day))
         except IdunnoError as error:
             log.warning("history not saved", extra={"error": str(error)})
 
     async def _read(self) -> None:
         try:
-            self.day = msgspec.json.decode(await self._disk.read_all(FILE, bytes_max=FILE_BYTES_MAX), type=Day)
+            self.day = msgspec.json.decode(await self._node.disk.read_all(FILE, bytes_max=FILE_BYTES_MAX), type=Day)
         except NotFound:
             pass
         except (IdunnoError, msgspec.DecodeError) as error:
@@ -143,12 +135,12 @@ class History:
         self._is_read = True
 
     async def _ask(self, step: Step, node: NodeId) -> Traffic:
-        return await self._peers.to(node).call(STEP, step, timeout_s=TIMEOUT_S)
+        return await self._node.peers.to(node).call(STEP, step, timeout_s=TIMEOUT_S)
 
     async def _step(self, call: Call[Step]) -> Traffic:
         if not self._is_read:
             raise NotReady("this node has just started, and has not read its history yet")
-        if self._now_s() - self._polls[-1][0] > FINE_STEP_S / 2:  # its own poll is almost due
+        if self._node.now_s() - self._polls[-1][0] > FINE_STEP_S / 2:  # its own poll is almost due
             await self.poll()
         return self.day.own.get(call.request.step, Traffic())
 

@@ -16,8 +16,9 @@ from idunno.features.dashboard.service.datasets import DatasetCounters, seconds_
 from idunno.features.health.core import merged
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.node.services.attention import shortened
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.state.views import model_info
-from idunno.wire.calls import Call, Empty, Registrar
+from idunno.wire.calls import Call, Empty
 from idunno.worker.hosting.loads import ModelUsage
 
 if TYPE_CHECKING:
@@ -30,14 +31,13 @@ STALL_MS: Final = 100
 
 
 class NodeMetrics:
-    """`blocks`: the blocks on this node. `queries`: the job rows that it has processed. `gossip`:
-    the counters of the failure detector."""
+    """Serves this node's metrics. `blocks`: the blocks on this node. `queries`: the job rows that
+    it has processed. `gossip`: the counters of the failure detector."""
 
     def __init__(
         self,
-        machine: ClusterStateMachine,
+        node: NodeContext,
         platform: Platform,
-        server: Registrar,
         *,
         status: Callable[[], StatusResponse],
         job_rates: Callable[[], Mapping[str, float]],
@@ -48,11 +48,11 @@ class NodeMetrics:
         datasets: DatasetCounters,
         schedules: Callable[[], Sequence[ScheduleInfo]],
     ) -> None:
-        self._machine, self._platform, self._status, self._job_rates = machine, platform, status, job_rates
+        self._node, self._platform, self._status, self._job_rates = node, platform, status, job_rates
         self._blocks, self._queries, self._usage, self._gossip = blocks, queries, usage, gossip
         self._datasets = datasets
         self._schedules = schedules
-        server.register(METRICS, self._metrics)
+        node.server.register(METRICS, self._metrics)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
         platform, space = self._platform, await self._platform.disk.space()
@@ -82,8 +82,8 @@ class NodeMetrics:
                 *own,
                 *of_cluster(status),
                 *of_streams(status),
-                *of_models(self._machine, self._job_rates()),
-                *of_datasets(self._machine, self._datasets),
+                *of_models(self._node.machine, self._job_rates()),
+                *of_datasets(self._node.machine, self._datasets),
                 *of_schedules(self._schedules()),
             ]
         )

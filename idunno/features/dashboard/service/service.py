@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import Member
-from idunno.coordinator.applier import Applier
-from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.effects import JobChanged, TaskCompleted
 from idunno.features.dashboard.service.datasets import DatasetCounters
 from idunno.features.dashboard.service.history import History
@@ -22,8 +20,8 @@ from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.gateway.serving import Serving
 from idunno.node.services.status import StatusService
+from idunno.node.system.context import NodeContext
 from idunno.sdfs.client.file_client import FileClient
-from idunno.wire.calls import Peers, Registrar
 from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.hosting.loads import ModelUsage
 
@@ -32,82 +30,44 @@ if TYPE_CHECKING:
 
 
 class DashboardService:
-    """`now_ms`: state machine time. The other arguments are documented where they are used."""
+    """Builds and runs the monitoring services. The arguments are documented where they are used."""
 
     def __init__(
         self,
-        name: str,
+        node: NodeContext,
         platform: Platform,
-        cluster: Log,
-        applier: Applier,
         statuses: StatusService,
         serving: Serving,
-        peers: Peers,
-        server: Registrar,
         *,
-        now_ms: Callable[[], int],
         task_times: Callable[[float], Iterable[TaskTimes]],
         usage: Callable[[], dict[str, ModelUsage]],
         blocks: Callable[[], int],
         gossip: Callable[[], Mapping[str, int]],
         schedules: ScheduleService | None = None,
     ) -> None:
-        def now_s() -> float:
-            return now_ms() / 1000
-
         def members() -> list[Member]:
             return statuses.own_members().members
 
         def overview() -> list[ScheduleInfo]:
             return schedules.overview() if schedules else []
 
-        me, disk, machine = platform.identity.node, platform.disk, cluster.machine
         self._tasks = Tasks()
-        self._drift = DriftService(
-            platform.boot,
-            cluster,
-            platform.channels,
-            disk,
-            platform.offload,
-            peers,
-            server,
-            members=members,
-            now_ms=now_ms,
-        )
-        history = self._history = History(
-            me, disk, peers, server, counts=serving.stats.counts, members=members, now_s=now_s
-        )
-        applier.subscribe(history.follow, TaskCompleted)
-        VitalsService(name, platform, history, serving.stats, server, task_times=task_times, usage=usage, now_s=now_s)
-        differences = self.drift_tracker = DriftTracker(machine, self._drift.of_cluster)
+        self._drift = DriftService(node, members=members)
+        history = self._history = History(node, counts=serving.stats.counts, members=members)
+        node.applier.subscribe(history.follow, TaskCompleted)
+        VitalsService(node, platform, history, serving.stats, task_times=task_times, usage=usage)
+        differences = self.drift_tracker = DriftTracker(node.machine, self._drift.of_cluster)
         self._drift.reported = differences.record
         self._snapshots = Snapshots(
-            me,
-            machine,
-            statuses,
-            history,
-            differences,
-            peers,
-            server,
-            with_http=serving.http.add_to,
-            now_s=now_s,
-            schedules=overview,
+            node, statuses, history, differences, with_http=serving.http.add_to, schedules=overview
         )
-        files = FileClient(lambda: peers.to(me), offload=platform.offload, rng=platform.rng)
-        SignInService(
-            cluster,
-            files,
-            server,
-            origins=lambda: serving.origins,
-            now_s=now_s,
-            check_caught_up=serving.gateway.check_caught_up,
-        )
-        datasets = DatasetCounters(machine, platform.now_ms())
-        applier.subscribe(datasets.follow, JobChanged, TaskCompleted)
+        files = FileClient(lambda: node.peers.to(node.id), offload=platform.offload, rng=platform.rng)
+        SignInService(node, files, origins=lambda: serving.origins, check_caught_up=serving.gateway.check_caught_up)
+        datasets = DatasetCounters(node.machine, platform.now_ms())
+        node.applier.subscribe(datasets.follow, JobChanged, TaskCompleted)
         NodeMetrics(
-            machine,
+            node,
             platform,
-            server,
             status=partial(statuses.own_status, every_problem=True),
             job_rates=statuses.job_rates,
             blocks=blocks,

@@ -14,41 +14,39 @@ from typing import Final
 
 from idunno.base.errors import NotFound, PermissionDenied, Unauthenticated
 from idunno.base.times import iso_time
-from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.names import SYSTEM
 from idunno.features.audit.service import record_change
 from idunno.features.dashboard.api import LINK, SIGN_IN, SIGN_OUT, WHO, DashboardLink, Session, Shown, SignIn, Viewer
 from idunno.features.dashboard.core.keys import COOKIE_S, LINK_S, Signer
+from idunno.node.system.context import NodeContext
 from idunno.sdfs.client.file_client import FileClient, source_of
-from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
+from idunno.wire.calls import Call, Empty, Role, left_s
 from idunno.wire.local_user import local_actor
 
 SIGN_OUTS: Final = f"{SYSTEM}dashboard/sign-outs"
 
 
 class SignInService:
-    """`origins`: where this node serves HTTP, as https://HOST:PORT or http://HOST:PORT.
-    `check_caught_up` raises NotReady while the state machine is stale."""
+    """Signs browsers in and out. `origins`: where this node serves HTTP, as https://HOST:PORT or
+    http://HOST:PORT. `check_caught_up` raises NotReady while the state machine is stale."""
 
     def __init__(
         self,
-        cluster: Log,
+        node: NodeContext,
         files: FileClient,
-        server: Registrar,
         *,
         origins: Callable[[], list[str]],
-        now_s: Callable[[], float],
         check_caught_up: Callable[[], None],
     ) -> None:
-        self._cluster, self._check_caught_up = cluster, check_caught_up
-        self._machine, self._files, self._origins, self._now_s = cluster.machine, files, origins, now_s
-        server.register(LINK, self._link)
-        server.register(SIGN_OUT, self._sign_out)
-        server.register(SIGN_IN, self._sign_in)
-        server.register(WHO, self._who)
+        self._node, self._check_caught_up = node, check_caught_up
+        self._files, self._origins = files, origins
+        node.server.register(LINK, self._link)
+        node.server.register(SIGN_OUT, self._sign_out)
+        node.server.register(SIGN_IN, self._sign_in)
+        node.server.register(WHO, self._who)
 
     async def _link(self, call: Call[Empty]) -> DashboardLink:
-        user, now_s = call.actor.name, int(self._now_s())
+        user, now_s = call.actor.name, int(self._node.now_s())
         if self._user(user) is None:
             raise PermissionDenied("only a user of the cluster, or the one who runs this node, gets a link")
         # Loopback needs no certificate that a browser knows, but is of no use on another machine.
@@ -58,13 +56,13 @@ class SignInService:
         return DashboardLink(f"{origins[0]}/?key={self._signer().key(user, now_s)}", iso_time((now_s + LINK_S) * 1000))
 
     async def _sign_out(self, call: Call[Empty]) -> Empty:
-        await record_change(self._cluster, call, "dashboard.sign-out", "")
+        await record_change(self._node.cluster, call, "dashboard.sign-out", "")
         content = f"{call.actor.name}\n".encode()
         await self._files.put(source_of(content), SIGN_OUTS, size=len(content), timeout_s=left_s(call), system=True)
         return Empty()
 
     async def _sign_in(self, call: Call[SignIn]) -> Session:
-        signer, now_s = self._signer(), int(self._now_s())
+        signer, now_s = self._signer(), int(self._node.now_s())
         user = signer.user_of_key(call.request.key, now_s)
         if user is None:
             raise Unauthenticated("this link is no longer valid: `idunno dashboard` prints a new one")
@@ -72,18 +70,18 @@ class SignInService:
 
     async def _who(self, call: Call[Shown]) -> Viewer:
         cookie = call.request.cookies.get(self._cookie_name(), "")
-        name = self._signer().user_of_cookie(cookie, call.request.proof, int(self._now_s()))
+        name = self._signer().user_of_cookie(cookie, call.request.proof, int(self._node.now_s()))
         user = self._user(name) if name is not None else None
         return Viewer("", Role.READER.value) if name is None or user is None else Viewer(name, user[0])
 
     def _cookie_name(self) -> str:
         """Clusters on one host share a browser's cookies."""
-        return f"idunno-{self._machine.roster.cluster[:12]}"
+        return f"idunno-{self._node.machine.roster.cluster[:12]}"
 
     def _signer(self) -> Signer:
         """Raises NotReady."""
         self._check_caught_up()
-        cluster_key, sign_outs = self._machine.roster.cluster_key, self._machine.namespace.find(SIGN_OUTS)
+        cluster_key, sign_outs = self._node.machine.roster.cluster_key, self._node.machine.namespace.find(SIGN_OUTS)
         secret = hmac.digest(cluster_key, b"dashboard %d" % (sign_outs.version if sign_outs else 0), "sha256")
         return Signer(secret, lambda name: user[1] if (user := self._user(name)) else None)
 
@@ -91,5 +89,5 @@ class SignInService:
         """The role, and when the user was added."""
         if name == (own := local_actor(os.getuid())).name:
             return own.role.value, 0
-        record = self._machine.roster.user(name)
+        record = self._node.machine.roster.user(name)
         return (record.role, record.since_ms) if record is not None and record.fingerprint else None

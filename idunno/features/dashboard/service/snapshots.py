@@ -18,7 +18,6 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import STATUS, Member, Status, StatusResponse, active
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.api import WATCH, Viewer, Watch
 from idunno.features.dashboard.core.snapshot import (
     REQUESTS_SHOWN,
@@ -43,8 +42,9 @@ from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.node.gateway.user_calls import ANONYMOUS_READER
 from idunno.node.services.attention import shortened
 from idunno.node.services.status import StatusService
+from idunno.node.system.context import NodeContext
 from idunno.sdfs.core.api import REPAIR, Repair
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Peers, Registrar, Role
+from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Role
 from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
@@ -68,26 +68,22 @@ READER: Final = Actor("dashboard", Role.READER)
 
 
 class Snapshots:
-    """`with_http` adds the nodes' addresses. `now_s`: seconds since 1970."""
+    """Builds the snapshots that the dashboard shows. `with_http` adds the nodes' addresses."""
 
     def __init__(
         self,
-        me: NodeId,
-        machine: ClusterStateMachine,
+        node: NodeContext,
         statuses: StatusService,
         history: History,
         differences: DriftTracker,
-        peers: Peers,
-        server: Registrar,
         *,
         with_http: Callable[[list[Member]], Awaitable[list[Member]]],
-        now_s: Callable[[], float],
         schedules: Callable[[], list[ScheduleInfo]] = list,
     ) -> None:
-        self._me, self._machine, self._statuses, self._history, self._peers = me, machine, statuses, history, peers
-        self._differences, self._with_http, self._now_s = differences, with_http, now_s
+        self._node, self._statuses, self._history = node, statuses, history
+        self._differences, self._with_http = differences, with_http
         self._schedules = schedules
-        self._rows = Rows(machine)
+        self._rows = Rows(node.machine)
         self._reports: dict[str, tuple[float, Vitals]] = {}  # with the loop's time, by the node's name
         self._tasks: list[TaskRow] = []
         self._requests: list[RequestRow] = []
@@ -98,7 +94,7 @@ class Snapshots:
         self._latest: Snapshot | None = None
         self._fresh_until_s = 0.0
         self._gathering, self._background = asyncio.Lock(), Tasks()
-        server.register(WATCH, self._watch)
+        node.server.register(WATCH, self._watch)
 
     async def stop(self) -> None:
         await self._background.end()
@@ -140,12 +136,14 @@ class Snapshots:
         await self._statuses.learn_releases()
         members = self._statuses.own_members().members
         status, members, vitals = await asyncio.gather(
-            self._peers.to(self._me).call(STATUS, Status(every_problem=True), timeout_s=STATUS_S, actor=READER),
+            self._node.peers.to(self._node.id).call(
+                STATUS, Status(every_problem=True), timeout_s=STATUS_S, actor=READER
+            ),
             self._with_http(members),
             self._vitals(members),
         )
         missing = await self._missing(status)
-        now_s, rows, rates = self._now_s(), self._rows, self._statuses.job_rates()
+        now_s, rows, rates = self._node.now_s(), self._rows, self._statuses.job_rates()
         models = rows.models(members, vitals, rates, self._differences.by_model, status.attention)
         schedules = self._schedules()
         jobs, runs = rows.jobs_and_runs(rates, schedules, now_s)
@@ -165,7 +163,7 @@ class Snapshots:
                     sum(one.per_s(one.requests) for reported in vitals.values() for one in reported.traffic.values()), 1
                 ),
                 batch_rate=round(sum(rates.values()), 1),
-                queue=sum(self._machine.ledger.pending_rows(model.model) for model in models),
+                queue=sum(self._node.machine.ledger.pending_rows(model.model) for model in models),
             ),
             attention=status.attention,
             members=rows.members(members, self._statuses.members_since(), vitals, models),
@@ -191,7 +189,7 @@ class Snapshots:
         if self._shortfall is None or loop_s >= self._shortfall[0]:
             found = None
             try:
-                found = shortfall(await self._peers.to(self._me).call(REPAIR, Repair(), timeout_s=TIMEOUT_S))
+                found = shortfall(await self._node.peers.to(self._node.id).call(REPAIR, Repair(), timeout_s=TIMEOUT_S))
             except IdunnoError as error:  # the page still shows their number
                 log.debug("no repair status from the scheduler", extra={"error": str(error)})
             self._shortfall = loop_s + SHORTFALL_S, found
@@ -207,7 +205,9 @@ class Snapshots:
         self._reports = {name: self._reports[name] for name in names.values() if name in self._reports}
         self._reports.update((name, (loop_s, reported)) for name, reported in new.items())
         self._fine |= {name: self._fine.get(name, {}) | one.fine for name, one in new.items() if one.fine}
-        self._tasks = followed(self._tasks, (bar for reported in new.values() for bar in reported.tasks), self._now_s())
+        self._tasks = followed(
+            self._tasks, (bar for reported in new.values() for bar in reported.tasks), self._node.now_s()
+        )
         if requests := {request.request: request for reported in new.values() for request in reported.requests}:
             requests.update((request.request, request) for request in self._requests)
             self._requests = sorted(requests.values(), key=lambda request: -request.at)[:REQUESTS_KEPT]
@@ -222,7 +222,7 @@ class Snapshots:
             seconds = loop_s - kept[0] + TIMEOUT_S
             after = kept[1].newest if kept[0] > loop_s - LATE_S else 0
         asked = AskVitals(seconds, after, requests, max(self._fine.get(name, ()), default=0))
-        return await self._peers.to(node).call(VITALS, asked, timeout_s=TIMEOUT_S)
+        return await self._node.peers.to(node).call(VITALS, asked, timeout_s=TIMEOUT_S)
 
     def _history_of(self, others: Mapping[str, Vitals], now_s: float) -> tuple[Charts, Charts]:
         """The last day, and the last 15 minutes."""

@@ -13,7 +13,8 @@ from idunno.features.dashboard.core.traffic import STEP_S, Traffic
 from idunno.features.dashboard.service.history import History
 from idunno.gateway.inference.core.history import PastRequest
 from idunno.node.gateway.stats import GatewayStats
-from idunno.wire.calls import Call, Method, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Method, Role
 from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.hosting.loads import ModelUsage
 
@@ -55,25 +56,23 @@ VITALS: Final = Method("node.vitals", AskVitals, Vitals, Role.NODE)
 
 
 class VitalsService:
-    """`task_times` gives the tasks that have run since a time of the loop. `now_s`: seconds since
-    1970."""
+    """Reports this node's vitals. `task_times` gives the tasks that have run since a time of the
+    loop."""
 
     def __init__(
         self,
-        name: str,
+        node: NodeContext,
         platform: Platform,
         history: History,
         stats: GatewayStats,
-        server: Registrar,
         *,
         task_times: Callable[[float], Iterable[TaskTimes]],
         usage: Callable[[], dict[str, ModelUsage]],
-        now_s: Callable[[], float],
     ) -> None:
-        self._name, self._platform, self._history, self._stats = name, platform, history, stats
-        self._task_times, self._usage, self._now_s = task_times, usage, now_s
+        self._node, self._platform, self._history, self._stats = node, platform, history, stats
+        self._task_times, self._usage = task_times, usage
         self._ahead_s = 0.0  # the offset of `now_s` from the loop's clock
-        server.register(VITALS, self._vitals)
+        node.server.register(VITALS, self._vitals)
 
     async def _vitals(self, call: Call[AskVitals]) -> Vitals:
         asked, platform, history = call.request, self._platform, self._history
@@ -81,7 +80,7 @@ class VitalsService:
         requests = []
         if traffic or not asked.after:
             requests = await self._stats.requests(after=asked.after, limit=min(asked.requests, REQUESTS_MAX))
-        step = int(self._now_s() // STEP_S)
+        step = int(self._node.now_s() // STEP_S)
         first = asked.fine_from
         return Vitals(
             load=round(platform.load(), 2),
@@ -104,11 +103,11 @@ class VitalsService:
         )
 
     def _bars(self, seconds: float) -> list[TaskRow]:
-        loop_s, now_s = asyncio.get_running_loop().time(), self._now_s()
+        loop_s, now_s = asyncio.get_running_loop().time(), self._node.now_s()
         if abs(now_s - loop_s - self._ahead_s) > SLOT_S:  # otherwise bars would change their slots
             self._ahead_s = now_s - loop_s
         attempts = _computed(self._task_times(loop_s - seconds - SLOT_S), self._ahead_s)
-        return bars(self._name, attempts, loop_s + self._ahead_s - seconds, loop_s + self._ahead_s)[-BARS_MAX:]
+        return bars(self._node.name, attempts, loop_s + self._ahead_s - seconds, loop_s + self._ahead_s)[-BARS_MAX:]
 
 
 def _computed(tasks: Iterable[TaskTimes], ahead_s: float) -> Iterator[Computed]:

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from idunno.base.errors import IdunnoError
-from idunno.base.ids import NodeId
 from idunno.features.doctor.api import Finding, Findings
 from idunno.features.gpus.api import CHECK_GPUS, CHECK_S, TRIAL_S, CheckGpus
 from idunno.features.gpus.core import findings
 from idunno.features.gpus.core.settings import Discovered
 from idunno.features.gpus.core.steps import Step, step_in
 from idunno.models.hosted.devices import Gpu
-from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Empty, Method, Role
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.runner import RunnerFactory
 
@@ -34,35 +33,23 @@ TINY_MODEL: Final = Path(__file__).with_name("tiny")
 
 
 class GpuChecks:
-    """`unconfined`: why this node has no sandbox."""
+    """Checks the GPUs of the nodes. `unconfined`: why this node has no sandbox."""
 
-    def __init__(
-        self,
-        name: str,
-        discovered: Discovered,
-        spawn: RunnerFactory,
-        peers: Peers,
-        server: Registrar,
-        *,
-        live_nodes: Callable[[], list[NodeId]],
-        unconfined: str,
-    ) -> None:
-        self._name, self._discovered, self._spawn = name, discovered, spawn
-        self._peers, self._live_nodes = peers, live_nodes
+    def __init__(self, node: NodeContext, discovered: Discovered, spawn: RunnerFactory, *, unconfined: str) -> None:
+        self._node, self._discovered, self._spawn = node, discovered, spawn
         self._versions = discovered.versions | {"sandbox": f"off: {unconfined}" if unconfined else "on"}
         self._checking = asyncio.Lock()
-        server.register(CHECK_GPUS, self._check_all)
-        server.register(OPTED_IN, self._opted_in)
-        server.register(CHECK_OWN, self._check_own)
+        node.server.register(CHECK_GPUS, self._check_all)
+        node.server.register(OPTED_IN, self._opted_in)
+        node.server.register(CHECK_OWN, self._check_own)
 
     async def _check_all(self, call: Call[CheckGpus]) -> Findings:
         # So that a silent node, which `cluster.check` reports, does not take the time of a check.
-        asked, _ = await ask_all(
-            self._live_nodes(), lambda node: self._peers.to(node).call(OPTED_IN, Empty(), timeout_s=ASK_S)
-        )
+        alive = [member.node for member in self._node.members() if member.is_alive]
+        asked, _ = await ask_all(alive, lambda node: self._node.peers.to(node).call(OPTED_IN, Empty(), timeout_s=ASK_S))
         names = {node: response.name for node, response in asked.items() if response.name}
         responses, errors = await ask_all(
-            names, lambda node: self._peers.to(node).call(CHECK_OWN, Empty(), timeout_s=CHECK_S)
+            names, lambda node: self._node.peers.to(node).call(CHECK_OWN, Empty(), timeout_s=CHECK_S)
         )
         unchecked = [
             Finding("gpus", "warning", f"they were not checked: {error}", "see the other findings", names[node])
@@ -71,16 +58,16 @@ class GpuChecks:
         return Findings([finding for response in responses.values() for finding in response.findings] + unchecked)
 
     async def _opted_in(self, call: Call[Empty]) -> OptedIn:
-        return OptedIn(self._name if self._discovered.gpus or self._discovered.problems else "")
+        return OptedIn(self._node.name if self._discovered.gpus or self._discovered.problems else "")
 
     async def _check_own(self, call: Call[Empty]) -> Findings:
         general = [
-            findings.failed(self._name, None, Step.DISCOVERY, text, self._versions)
+            findings.failed(self._node.name, None, Step.DISCOVERY, text, self._versions)
             for text in self._discovered.problems
         ]
         async with self._checking:
             tried = await asyncio.gather(
-                *(try_gpu(self._name, gpu, self._spawn, self._versions) for gpu in self._discovered.gpus)
+                *(try_gpu(self._node.name, gpu, self._spawn, self._versions) for gpu in self._discovered.gpus)
             )
         return Findings([*general, *tried])
 

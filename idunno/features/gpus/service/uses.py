@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices, Devices
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Method, Role
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.host import ModelHost
 
@@ -16,27 +16,22 @@ ASK_S: Final = 1.0
 
 
 class DeviceUses:
-    def __init__(
-        self,
-        name: str,
-        machine: ClusterStateMachine,
-        peers: Peers,
-        server: Registrar,
-        host: Callable[[str, int], ModelHost | None],
-    ) -> None:
-        self._name, self._machine, self._peers, self._host = name, machine, peers, host
-        server.register(MODEL_DEVICES, self._of_all)
-        server.register(OWN_DEVICE, self._own)
+    """Reports the device on which each worker runs a model."""
+
+    def __init__(self, node: NodeContext, host: Callable[[str, int], ModelHost | None]) -> None:
+        self._node, self._host = node, host
+        node.server.register(MODEL_DEVICES, self._of_all)
+        node.server.register(OWN_DEVICE, self._own)
 
     async def _of_all(self, call: Call[AskDevices]) -> Devices:
-        record = self._machine.registry.version(call.request.model, call.request.version)
+        record = self._node.machine.registry.version(call.request.model, call.request.version)
         nodes = [worker.node for worker in record.workers] if record else []
         # The state of the model reports a lost worker.
         responses, _ = await ask_all(
-            nodes, lambda node: self._peers.to(node).call(OWN_DEVICE, call.request, timeout_s=ASK_S)
+            nodes, lambda node: self._node.peers.to(node).call(OWN_DEVICE, call.request, timeout_s=ASK_S)
         )
         return Devices({name: use for response in responses.values() for name, use in response.by_worker.items()})
 
     async def _own(self, call: Call[AskDevices]) -> Devices:
         host = self._host(call.request.model, call.request.version)
-        return Devices({self._name: host.device} if host is not None and host.is_serving and host.device else {})
+        return Devices({self._node.name: host.device} if host is not None and host.is_serving and host.device else {})

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -16,13 +16,12 @@ import msgspec
 from idunno.base.errors import Incompatible
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, until_beat_s
-from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.api import Attention
 from idunno.features.health import core
 from idunno.features.health.service.drift import DriftTracker
 from idunno.features.health.service.own_report import OwnReport, Report
-from idunno.membership.core.messages import MemberView
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Method, Role
 from idunno.wire.fan_out import ask_all
 
 ROUND_S: Final = 3.0
@@ -39,18 +38,10 @@ REPORT: Final = Method("node.health", AskReport, Report, Role.NODE)
 
 
 class HealthExchange:
-    """This node's end of the exchange. `now_ms`: state machine time."""
+    """This node's end of the exchange."""
 
-    def __init__(
-        self,
-        own: OwnReport,
-        driver: RaftDriver,
-        peers: Peers,
-        server: Registrar,
-        members: Callable[[], Sequence[MemberView]],
-        now_ms: Callable[[], int],
-    ) -> None:
-        self._own, self._driver, self._peers, self._members, self._now_ms = own, driver, peers, members, now_ms
+    def __init__(self, node: NodeContext, own: OwnReport) -> None:
+        self._node, self._own = node, own
         self._listed: list[Attention] = []
         self._stale_at = 0.0
         self._tasks = Tasks()
@@ -58,7 +49,7 @@ class HealthExchange:
         self._term = -1
         self._reports: dict[tuple[NodeId, int], Report] = {}
         self._has_news = True
-        server.register(REPORT, self._report)
+        node.server.register(REPORT, self._report)
 
     def start(self, drift: DriftTracker | None) -> None:
         self._tasks.begin(self._run(drift), "health")
@@ -69,7 +60,7 @@ class HealthExchange:
     @property
     def is_complete(self) -> bool:
         """Whether this node leads, and has asked the others since it does."""
-        return self._driver.is_leader and self._term == self._driver.term
+        return self._node.driver.is_leader and self._term == self._node.driver.term
 
     def problems(self, of_leader: Sequence[Attention] | None = None) -> list[Attention]:
         """The reported problems. `of_leader`: the leader's list, if it was fetched just now."""
@@ -81,33 +72,33 @@ class HealthExchange:
     def awaited(self) -> Iterator[str]:
         """What must happen before an empty list means that all is well."""
         yield from self._own.current().awaited
-        for member in self._members() if self._driver.is_leader else ():
-            if member.is_alive and member.node != self._driver.me:
+        for member in self._node.members() if self._node.driver.is_leader else ():
+            if member.is_alive and member.node != self._node.driver.me:
                 report = self._reports.get((member.node, member.boot)) if self.is_complete else None
                 yield from [f"{member.name} has not reported its health yet"] if report is None else report.awaited
 
     async def _run(self, drift: DriftTracker | None) -> None:
         while True:
             await self._own.refresh()
-            if self._driver.is_leader:
+            if self._node.driver.is_leader:
                 await self._gather(drift)
                 if drift is not None and drift.is_due():
                     self._tasks.begin(drift.poll(), "drift")
             await asyncio.sleep(until_beat_s(ROUND_S))
 
     async def _gather(self, drift: DriftTracker | None) -> None:
-        term, members = self._driver.term, self._members()
-        boots = {one.node: one.boot for one in members if one.is_alive and one.node != self._driver.me}
+        term, members = self._node.driver.term, self._node.members()
+        boots = {one.node: one.boot for one in members if one.is_alive and one.node != self._node.driver.me}
         if drift is not None and not self.is_complete:
             drift.reset()  # another leader has measured since
         reports, _ = await ask_all(boots, lambda node: self._ask(node, boots[node]))
-        reports[self._driver.me] = self._own.current()
+        reports[self._node.driver.me] = self._own.current()
         silent = {one.name for one in members if one.node not in reports and one.state != "left"}
         found = [entry for report in reports.values() for entry in report.problems]
         found += [entry for entry in self._listed if entry.node in silent]
         if drift is not None:
             found += map(core.drifted_model, drift.drifted({one.model for one in self._listed if one.kind == "drift"}))
-        listed = core.dated(core.merged(found), self._listed, self._now_ms() / 1000)
+        listed = core.dated(core.merged(found), self._listed, self._node.now_ms() / 1000)
         self._term, self._has_news = term, listed != self._listed
         self._reports = {(node, boot): reports[node] for node, boot in boots.items() if node in reports}
         self._store(listed)
@@ -116,7 +107,7 @@ class HealthExchange:
         has_list = self.is_complete and not self._has_news and (node, boot) in self._reports
         request = AskReport(None if has_list else self._listed)
         try:
-            return await self._peers.to(node).call(REPORT, request, timeout_s=TIMEOUT_S)
+            return await self._node.peers.to(node).call(REPORT, request, timeout_s=TIMEOUT_S)
         except Incompatible:  # a node before 0.5.0
             return Report()
 

@@ -9,20 +9,18 @@ are, so that no run takes one for a foreign file.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import Final
 
 import msgspec
 
-from idunno.base.disk import Disk
 from idunno.base.errors import IdunnoError, Unavailable
 from idunno.base.ids import NodeId
-from idunno.coordinator.ports import Log
 from idunno.features.locations.api import Location, LocationCheck
 from idunno.jobs.store import ABSENT, Entry, External, Store, staged_name
-from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Method, Role
 from idunno.wire.fan_out import ask_all
 
 STEP_S: Final = 25.0
@@ -43,23 +41,15 @@ PROBE: Final = Method("location.probe", Probe, Probed, Role.NODE)
 
 
 class Probes:
-    def __init__(
-        self,
-        me: NodeId,
-        cluster: Log,
-        peers: Peers,
-        server: Registrar,
-        disk: Disk,
-        rng: random.Random,
-        external: External,
-    ) -> None:
-        self._me, self._cluster, self._peers = me, cluster, peers
-        self._disk, self._rng, self._external = disk, rng, external
-        server.register(PROBE, self._probe)
+    """Checks that the nodes can reach a location."""
+
+    def __init__(self, node: NodeContext, external: External) -> None:
+        self._node, self._external = node, external
+        node.server.register(PROBE, self._probe)
 
     async def check(self, location: Location) -> LocationCheck:
-        roster, url = self._cluster.machine.roster, location.url
-        others = [node for node in roster.present_nodes() if node != self._me]
+        roster, url = self._node.machine.roster, location.url
+        others = [node for node in roster.present_nodes() if node != self._node.id]
         problems: dict[NodeId, str] = {}
         files: list[Entry] = []
 
@@ -68,7 +58,7 @@ class Probes:
             try:
                 yield
             except IdunnoError as error:
-                problems.setdefault(self._me, str(error))
+                problems.setdefault(self._node.id, str(error))
 
         with noting_own_problem():
             async with AsyncExitStack() as markers:
@@ -76,7 +66,7 @@ class Probes:
                     async with _step(url):
                         files = await self._try(location, markers)
                 problems.update(await self._ask(others, Probe(location, files)))
-        tried = [self._me, *others]
+        tried = [self._node.id, *others]
         warnings = [f"{node.name} is down, and was not tried" for node in roster.nodes() if node.node not in tried]
         if others and not files and not problems:
             warnings.append("it has no file by which to prove that all nodes see the same folder")
@@ -90,7 +80,7 @@ class Probes:
     async def _ask(self, nodes: list[NodeId], probe: Probe) -> dict[NodeId, str]:
         """The problems of other nodes."""
         responses, errors = await ask_all(
-            nodes, lambda node: self._peers.to(node).call(PROBE, probe, timeout_s=STEP_S + 3)
+            nodes, lambda node: self._node.peers.to(node).call(PROBE, probe, timeout_s=STEP_S + 3)
         )
         async with _step(probe.location.url):
             changed = await self._unseen(probe.location.url, probe.files)  # by other programs
@@ -98,7 +88,7 @@ class Probes:
         for node, response in responses.items():
             if unseen := [file.name for file in response.unseen if file not in changed]:
                 problems[node] = (
-                    f"it sees another folder than {self._cluster.machine.roster.name(self._me)} does "
+                    f"it sees another folder than {self._node.machine.roster.name(self._node.id)} does "
                     f"({unseen[0]} is missing or differs): give all nodes the same mount or AWS_ENDPOINT_URL"
                 )
         return problems
@@ -119,10 +109,10 @@ class Probes:
         return files
 
     async def _write_marker(self, store: Store, folder: str) -> Entry:
-        name = staged_name(self._rng.getrandbits(64))
+        name = staged_name(self._node.rng.getrandbits(64))
         path = f"tmp/{name}"
-        await self._disk.make_directory("tmp")
-        await self._disk.replace(path, name.encode())
+        await self._node.disk.make_directory("tmp")
+        await self._node.disk.replace(path, name.encode())
         try:
             staged = await store.stage(folder, name, path)
             try:
@@ -131,7 +121,7 @@ class Probes:
                 await store.discard(folder, name, staged)
                 raise
         finally:
-            await self._disk.remove(path)
+            await self._node.disk.remove(path)
 
     async def _unseen(self, url: str, files: list[Entry]) -> list[Entry]:
         store = self._external.at(url)

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.disk import Disk
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
-from idunno.base.ids import NodeId
-from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.features.audit.service import record_change
 from idunno.features.locations import api
@@ -24,12 +20,11 @@ from idunno.features.locations.service.sdfs_store import SdfsStore
 from idunno.features.locations.service.user_store import UserStore
 from idunno.jobs.store import External, Store
 from idunno.jobs.urls import SDFS, as_folder, canonical
+from idunno.node.system.context import NodeContext
 from idunno.sdfs.client.file_calls import REQUEST_S
 from idunno.sdfs.client.file_client import FileClient
-from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import Actor, Call, Empty, Peer, Peers, Role, left_s
+from idunno.wire.calls import Actor, Call, Empty, Peer, Role, left_s
 from idunno.wire.loopback import LocalCaller
-from idunno.wire.server import Server
 
 log = logging.getLogger("idunno.node")
 
@@ -43,34 +38,23 @@ _ONLY_SDFS: Final = "this node reaches neither S3 nor shared folders: use sdfs:"
 class LocationService:
     """Implements `Stores`. Without `external` there is only `sdfs:`."""
 
-    def __init__(
-        self,
-        me: NodeId,
-        coordinator: Log,
-        peers: Peers,
-        server: Server,
-        *,
-        disk: Disk,
-        offload: Offload,
-        rng: random.Random,
-        external: External | None,
-    ) -> None:
-        self._cluster, self._server, self._disk, self._external = coordinator, server, disk, external
-        self._file_client = partial(FileClient, offload=offload, rng=rng)
-        self._records = LocationRecords(self._file_client(lambda: peers.to(me)), coordinator)
-        self._probes = None if external is None else Probes(me, coordinator, peers, server, disk, rng, external)
+    def __init__(self, node: NodeContext, *, external: External | None) -> None:
+        self._node, self._external = node, external
+        self._file_client = partial(FileClient, offload=node.offload, rng=node.rng)
+        self._records = LocationRecords(self._file_client(lambda: node.peers.to(node.id)), node.cluster)
+        self._probes = None if external is None else Probes(node, external)
         self._sdfs_stores: dict[Actor, SdfsStore] = {}  # the server keeps each local caller for ever
-        server.register(api.ADD_LOCATION, self._add)
-        server.register(api.LOCATIONS, self._list)
-        server.register(api.REMOVE_LOCATION, self._remove)
-        server.register(api.CHECK_LOCATIONS, self._check_all)
+        node.server.register(api.ADD_LOCATION, self._add)
+        node.server.register(api.LOCATIONS, self._list)
+        node.server.register(api.REMOVE_LOCATION, self._remove)
+        node.server.register(api.CHECK_LOCATIONS, self._check_all)
 
     def of(self, user: str) -> Store:
         return UserStore(partial(self._permitted, user))
 
     async def check(self, user: str, source: str, output: str, *, share_results: bool) -> None:
         source, output = canonical(source), as_folder(output)
-        await self._cluster.read(REQUEST_S)
+        await self._node.cluster.read(REQUEST_S)
         await self._root(user, source, writes=False)
         await self._root(user, output, writes=True)
         if not share_results:
@@ -85,7 +69,7 @@ class LocationService:
             await self._external.stop()
 
     def _actor(self, user: str) -> Actor:
-        return present_actor(self._cluster.machine.roster, user)
+        return present_actor(self._node.machine.roster, user)
 
     async def _root(self, user: str, url: str, *, writes: bool) -> str:
         locations = [] if url.startswith(SDFS) else await self._records.present()
@@ -95,7 +79,7 @@ class LocationService:
         try:
             root = await self._root(user, url, writes=writes)
         except PermissionDenied:  # it would fail a run, and this node may only be behind
-            await self._cluster.read(REQUEST_S)
+            await self._node.cluster.read(REQUEST_S)
             root = await self._root(user, url, writes=writes)
         if root == SDFS:
             return root, self._sdfs_store(self._actor(user))
@@ -105,15 +89,15 @@ class LocationService:
 
     def _sdfs_store(self, actor: Actor) -> Store:
         if actor not in self._sdfs_stores:
-            caller = LocalCaller(self._server, Peer(actor, local=True))
-            self._sdfs_stores[actor] = SdfsStore(self._cluster, self._file_client(lambda: caller), self._disk)
+            caller = LocalCaller(self._node.server, Peer(actor, local=True))
+            self._sdfs_stores[actor] = SdfsStore(self._node.cluster, self._file_client(lambda: caller), self._node.disk)
         return self._sdfs_stores[actor]
 
     async def _add(self, call: Call[api.AddLocation]) -> api.LocationCheck:
         location = rights.normalized(call.request.location)
         if len(location.write) > WRITE_FOLDERS_MAX:
             raise InvalidArgument(f"a location has at most {WRITE_FOLDERS_MAX} writable folders: name their parent")
-        roster = (await self._cluster.read(left_s(call))).roster
+        roster = (await self._node.cluster.read(left_s(call))).roster
         if roster.machine_version < MACHINE_VERSION:
             raise Conflict(f"locations need state machine version {MACHINE_VERSION}: run `idunno upgrade`")
         grants = tuple(grant_to(user, roster) for user in location.users)
@@ -124,22 +108,22 @@ class LocationService:
             nodes = ", ".join(sorted(node for node, text in check.problems.items() if text == problem))
             raise Conflict(f"{location.url} was not added, because it fails on {nodes}: {problem}")
         detail = f"for {', '.join(('admins', *location.users))}; writable: {', '.join(location.write) or 'nothing'}"
-        await record_change(self._cluster, call, "location.add", location.url, detail)
+        await record_change(self._node.cluster, call, "location.add", location.url, detail)
         await self._records.put(location.url, record)
         return check
 
     async def _list(self, call: Call[Empty]) -> api.LocationList:
-        await self._cluster.read(left_s(call))
+        await self._node.cluster.read(left_s(call))
         usable = [location for location in await self._records.present() if rights.may_use(location, call.actor)]
         own = {record.url for record in await self._records.all() if record.added_by == call.actor.name}
         return api.LocationList(usable, [location.url for location in usable if location.url in own])
 
     async def _remove(self, call: Call[api.RemoveLocation]) -> Empty:
         url = as_folder(call.request.url)
-        await self._cluster.read(left_s(call))
+        await self._node.cluster.read(left_s(call))
         if all(record.url != url for record in await self._records.all()):
             raise NotFound(f"there is no location {url}: see `idunno location ls`")
-        await record_change(self._cluster, call, "location.remove", url)
+        await record_change(self._node.cluster, call, "location.remove", url)
         await self._records.put(url, None)
         return Empty()
 
@@ -155,7 +139,7 @@ class LocationService:
     async def _try(self, record: LocationRecord) -> api.LocationCheck:
         if self._probes is None:
             raise InvalidArgument(_ONLY_SDFS)
-        location = record.location(self._cluster.machine.roster)
+        location = record.location(self._node.machine.roster)
         check = await self._probes.check(location)
         lapsed = [
             f"{grant.user} was revoked or has a new login, and may not use it until it is added again"

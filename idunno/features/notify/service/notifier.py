@@ -11,17 +11,15 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.disk import Disk
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks, until_beat_s
-from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.state.secrets import CLUSTER, SecretRecord
 from idunno.features.notify.core.damping import Damper, Situation
 from idunno.features.notify.core.outbox import QUORUM, Outbox, outbox_of
 from idunno.features.notify.service.delivery import HEARTBEAT, Delivery
-from idunno.membership.detector import Membership
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.status import StatusService
+from idunno.node.system.context import NodeContext
 
 log = logging.getLogger("idunno.node")
 
@@ -44,17 +42,8 @@ class Saved(msgspec.Struct):
 class Notifier:
     """One task that observes the cluster, and one for each target, so that none delays another."""
 
-    def __init__(
-        self,
-        cluster: Coordinator,
-        delivery: Delivery,
-        statuses: StatusService,
-        members: Membership,
-        known: MemberDirectory,
-        disk: Disk,
-    ) -> None:
-        self._cluster, self._delivery, self._statuses = cluster, delivery, statuses
-        self._members, self._known, self._disk = members, known, disk
+    def __init__(self, node: NodeContext, delivery: Delivery, statuses: StatusService, known: MemberDirectory) -> None:
+        self._node, self._delivery, self._statuses, self._known = node, delivery, statuses, known
         self._situation = Situation([], set(), [], is_complete=False, now_ms=0)
         self._saved = Saved()
         self._written = msgspec.json.encode(self._saved)
@@ -63,7 +52,7 @@ class Notifier:
 
     async def start(self) -> None:
         try:
-            self._written = await self._disk.read_all(FILE, bytes_max=1 << 20)
+            self._written = await self._node.disk.read_all(FILE, bytes_max=1 << 20)
             self._saved = msgspec.json.decode(self._written, type=Saved)
         except (IdunnoError, ValueError) as error:  # the log has the targets too
             log.info("no saved notification targets", extra={"reason": str(error)})
@@ -73,24 +62,24 @@ class Notifier:
         """Update the targets' tasks, what they see, and the file."""
         saved = self._saved
         if self._known.is_caught_up:
-            saved.targets = {name: one.sealed for name, one in self._cluster.machine.secrets.targets().items()}
+            saved.targets = {name: one.sealed for name, one in self._node.machine.secrets.targets().items()}
         for name in sorted(saved.targets.keys() - self._running.keys()):
             self._running[name] = self.tasks.begin(_repeat(partial(self._tick, name, Damper()), 1), name)
         for name in sorted(self._running.keys() - saved.targets.keys()):
             self._running.pop(name).cancel()
             saved.losses.pop(name, None)
         if saved.targets:
-            problems, is_complete = await self._statuses.problems() if self._cluster.driver.is_leader else ([], False)
+            problems, is_complete = await self._statuses.problems() if self._node.driver.is_leader else ([], False)
             voters = {one.node for one in self._known.members() if one.voter}
-            self._situation = Situation(self._members.view(), voters, problems, is_complete, self._cluster.now_ms())
+            self._situation = Situation(self._node.members(), voters, problems, is_complete, self._node.now_ms())
         if (content := msgspec.json.encode(saved)) != self._written:
-            await self._disk.replace(FILE, content, mode=0o600)
+            await self._node.disk.replace(FILE, content, mode=0o600)
             self._written = content
 
     async def _tick(self, name: str, damper: Damper) -> None:
         """One second of a target."""
-        driver = self._cluster.driver
-        target = self._cluster.machine.secrets.find(CLUSTER, name)  # None until the log is replayed
+        driver = self._node.driver
+        target = self._node.machine.secrets.find(CLUSTER, name)  # None until the log is replayed
         is_heartbeat = name.startswith(HEARTBEAT)
         damper.leaderless_s = 0 if driver.leader else damper.leaderless_s + 1
         damper.waited_s += 1
@@ -109,9 +98,9 @@ class Notifier:
         """Every survivor notes the lost quorum, and the first one sends it."""
         is_still_open = self._known.is_caught_up and QUORUM.key in outbox.open and not outbox.unsent
         state = self._saved.losses.setdefault(name, "sent" if is_still_open else "seen")
-        first = min((one.node for one in self._members.view() if one.is_alive), default=None)
+        first = min((one.node for one in self._node.members() if one.is_alive), default=None)
         pause_s = min(damper.leaderless_s // 4, PAUSE_MAX_S)
-        if state != "sent" and first == self._cluster.me and damper.waited_s >= pause_s:
+        if state != "sent" and first == self._node.cluster.me and damper.waited_s >= pause_s:
             damper.waited_s = 0
             target = SecretRecord(CLUSTER, name, self._saved.targets[name], 0)
             error = await self._delivery.send(target, replace(QUORUM, time=self._delivery.now()))

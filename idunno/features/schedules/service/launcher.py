@@ -17,9 +17,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, IdunnoError
-from idunno.base.ids import NodeId
 from idunno.coordinator.owners import transfer_files
-from idunno.coordinator.ports import Log
 from idunno.coordinator.read_rounds import TRANSIENT_ERRORS
 from idunno.coordinator.state_machine.schema.commands import ExpireJob
 from idunno.features.schedules.service import views
@@ -27,6 +25,7 @@ from idunno.features.schedules.service.records import Outcome, Schedule, Schedul
 from idunno.jobs.datasets.manifest import is_output_name
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.urls import SDFS
+from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Actor, Role
 
 log = logging.getLogger("idunno.node")
@@ -51,26 +50,24 @@ class Datasets(Protocol):
 
 
 class Launcher:
-    """All methods raise IdunnoError."""
+    """Starts the runs of schedules, and records their outcomes. All methods raise IdunnoError."""
 
-    def __init__(
-        self, me: NodeId, cluster: Log, records: ScheduleRecords, datasets: Datasets, now_ms: Callable[[], int]
-    ) -> None:
-        self._node = Actor(me, Role.NODE)
-        self._cluster = cluster
-        self._machine = cluster.machine
+    def __init__(self, node: NodeContext, records: ScheduleRecords, datasets: Datasets) -> None:
+        self._actor = Actor(node.id, Role.NODE)
+        self._node = node
         self._records = records
         self._datasets = datasets
-        self._now_ms = now_ms
         self._writing = asyncio.Lock()
 
     def has_work(self, schedule: Schedule) -> bool:
         """Whether a step can be taken now."""
         if schedule.runs.claimed:
-            job = views.job_of(self._machine, schedule, schedule.runs.claimed)
+            job = views.job_of(self._node.machine, schedule, schedule.runs.claimed)
             return job is None or bool(job.finished_ms)
-        due_ms = views.due_ms(self._machine, schedule)
-        return due_ms is not None and due_ms <= self._now_ms() and not views.writer_of(self._machine, schedule)
+        due_ms = views.due_ms(self._node.machine, schedule)
+        return (
+            due_ms is not None and due_ms <= self._node.now_ms() and not views.writer_of(self._node.machine, schedule)
+        )
 
     async def advance(self, name: str) -> None:
         """Take the schedule's next step, if there is one."""
@@ -78,7 +75,7 @@ class Launcher:
             schedule = await self._read(name)
             if not self.has_work(schedule):
                 return
-            if (outcome := views.outcome_of(self._machine, schedule)) is not None:
+            if (outcome := views.outcome_of(self._node.machine, schedule)) is not None:
                 await self._record(schedule, outcome)
                 return
             if not schedule.runs.claimed:
@@ -90,16 +87,16 @@ class Launcher:
         Returns why an admitted run could not start."""
         async with self._writing:
             schedule = await self._read(name)
-            if (outcome := views.outcome_of(self._machine, schedule)) is not None:
+            if (outcome := views.outcome_of(self._node.machine, schedule)) is not None:
                 await self._record(schedule, outcome)
                 schedule = await self._read(name)
-            if views.job_of(self._machine, schedule, job) is not None:  # a retry
+            if views.job_of(self._node.machine, schedule, job) is not None:  # a retry
                 return None
             if schedule.runs.claimed != job:
-                if self._machine.ledger.find(job) is not None:
+                if self._node.machine.ledger.find(job) is not None:
                     raise Conflict(f"job {job} exists already: a new run needs a new id")
                 self._check_not_paused(schedule)
-                if other := schedule.runs.claimed or views.writer_of(self._machine, schedule):
+                if other := schedule.runs.claimed or views.writer_of(self._node.machine, schedule):
                     raise Conflict(
                         f"job {other} is still writing the output of schedule {name}: wait for it, or "
                         f"`idunno cancel {other}`"
@@ -113,16 +110,16 @@ class Launcher:
             await self._records.remove_orphans()
 
     async def _read(self, name: str) -> Schedule:
-        await self._cluster.read(CALL_S)
+        await self._node.cluster.read(CALL_S)
         return await self._records.get(name)
 
     def _check_not_paused(self, schedule: Schedule) -> None:
-        if reason := views.why_paused(self._machine, schedule.settings):
+        if reason := views.why_paused(self._node.machine, schedule.settings):
             raise Conflict(f"schedule {schedule.name} is paused, because {reason}")
 
     async def _claim(self, schedule: Schedule, job: str) -> Schedule:
         # A new leader's time may be a little behind that of the last claim.
-        after_ms = max(self._now_ms(), schedule.runs.after_ms)
+        after_ms = max(self._node.now_ms(), schedule.runs.after_ms)
         await self._records.put_runs(schedule.name, replace(schedule.runs, claimed=job, after_ms=after_ms))
         schedule = await self._read(schedule.name)
         if schedule.runs.claimed != job:
@@ -135,21 +132,21 @@ class Launcher:
         refusal = None
         try:
             self._check_not_paused(schedule)
-            actor = views.actor_of(self._machine, settings)
+            actor = views.actor_of(self._node.machine, settings)
             await self._take_results(schedule)
             await self._datasets.start(actor, job, settings.spec.dataset, schedule=schedule.name, timeout_s=CALL_S)
         except IdunnoError as error:
-            if isinstance(error, TRANSIENT_ERRORS) and self._now_ms() < schedule.runs.after_ms + SUBMIT_MS:
+            if isinstance(error, TRANSIENT_ERRORS) and self._node.now_ms() < schedule.runs.after_ms + SUBMIT_MS:
                 raise
             refusal = error
-        await self._cluster.read(CALL_S)
-        if views.job_of(self._machine, schedule, job) is not None:
+        await self._node.cluster.read(CALL_S)
+        if views.job_of(self._node.machine, schedule, job) is not None:
             log.info("scheduled run started", extra={"schedule": schedule.name, "job": job})
             return None
         if refusal is None:  # it had run already, and how it ended is unknown
-            await self._record(schedule, Outcome("", "cancelled", f"job {job} was forgotten", self._now_ms()))
+            await self._record(schedule, Outcome("", "cancelled", f"job {job} was forgotten", self._node.now_ms()))
         else:
-            await self._record(schedule, Outcome("", "failed", f"it could not start: {refusal}", self._now_ms()))
+            await self._record(schedule, Outcome("", "failed", f"it could not start: {refusal}", self._node.now_ms()))
         return refusal
 
     async def _take_results(self, schedule: Schedule) -> None:
@@ -159,15 +156,15 @@ class Launcher:
         output = settings.spec.dataset.output
         for user in settings.earlier_writers if output.startswith(SDFS) else ():
             await transfer_files(
-                self._cluster, self._node, output.removeprefix(SDFS), user, settings.runs_as, is_output_name
+                self._node.cluster, self._actor, output.removeprefix(SDFS), user, settings.runs_as, is_output_name
             )
 
     async def _record(self, schedule: Schedule, outcome: Outcome) -> None:
         runs = views.ended(schedule.runs, outcome)
         for job in runs.jobs[:-JOBS_KEPT]:
-            if views.job_of(self._machine, schedule, job) is not None:
-                expire = ExpireJob(job, JOB_FILES_MAX, self._now_ms())
-                await self._cluster.propose(expire, actor=self._node, timeout_s=CALL_S)
+            if views.job_of(self._node.machine, schedule, job) is not None:
+                expire = ExpireJob(job, JOB_FILES_MAX, self._node.now_ms())
+                await self._node.cluster.propose(expire, actor=self._actor, timeout_s=CALL_S)
         await self._records.put_runs(schedule.name, replace(runs, jobs=runs.jobs[-JOBS_KEPT:]))
         # Without the error, which may quote a user's data.
         log.info("scheduled run ended", extra={"schedule": schedule.name, "job": outcome.job, "state": outcome.state})

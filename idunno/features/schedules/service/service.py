@@ -12,10 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, PermissionDenied
-from idunno.base.ids import NodeId, check_label
+from idunno.base.ids import check_label
 from idunno.base.tasks import Tasks
-from idunno.coordinator.applier import Applier
-from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.length_limits import JOB_BYTES_MAX
 from idunno.coordinator.state_machine.ownership import code_owners
 from idunno.coordinator.state_machine.permissions import present_actor
@@ -28,8 +26,8 @@ from idunno.features.schedules.service import views
 from idunno.features.schedules.service.launcher import Datasets, Launcher
 from idunno.features.schedules.service.records import Schedule, ScheduleRecords, Settings
 from idunno.features.schedules.service.watcher import Watcher
-from idunno.wire.calls import Actor, Call, Empty, Registrar, Role, left_s
-from idunno.worker.storage.stored_files import Files
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Actor, Call, Empty, Role, left_s
 
 SCHEDULES_MAX: Final = 100
 """All must fit into one response, and each has series in /metrics."""
@@ -40,35 +38,23 @@ SPEC_BYTES_MAX: Final = JOB_BYTES_MAX // 4
 
 
 class ScheduleService:
-    """`now_ms`: the cluster's time."""
+    """Serves the RPCs on schedules."""
 
-    def __init__(
-        self,
-        me: NodeId,
-        coordinator: Coordinator,
-        applier: Applier,
-        server: Registrar,
-        *,
-        files: Files,
-        now_ms: Callable[[], int],
-        datasets: Datasets,
-    ) -> None:
-        self._cluster = coordinator
-        self._machine = coordinator.machine
-        self._now_ms = now_ms
+    def __init__(self, node: NodeContext, *, datasets: Datasets) -> None:
+        self._node = node
         self._datasets = datasets
-        self._records = ScheduleRecords(files, coordinator.machine)
-        self._launcher = Launcher(me, coordinator, self._records, datasets, now_ms)
-        self._watcher = Watcher(coordinator, applier, self._records, self._launcher, now_ms)
+        self._records = ScheduleRecords(node.files, node.machine)
+        self._launcher = Launcher(node, self._records, datasets)
+        self._watcher = Watcher(node, self._records, self._launcher)
         self._adding = asyncio.Lock()  # a new schedule is counted with the others
         self._tasks = Tasks()
-        server.register(api.ADD_SCHEDULE, self._add)
-        server.register(api.SCHEDULES, self._list)
-        server.register(api.RUN_SCHEDULE, self._run)
-        server.register(api.PAUSE_SCHEDULE, self._pause)
-        server.register(api.RESUME_SCHEDULE, self._resume)
-        server.register(api.ACCEPT_SCHEDULE, self._accept)
-        server.register(api.REMOVE_SCHEDULE, self._remove)
+        node.server.register(api.ADD_SCHEDULE, self._add)
+        node.server.register(api.SCHEDULES, self._list)
+        node.server.register(api.RUN_SCHEDULE, self._run)
+        node.server.register(api.PAUSE_SCHEDULE, self._pause)
+        node.server.register(api.RESUME_SCHEDULE, self._resume)
+        node.server.register(api.ACCEPT_SCHEDULE, self._accept)
+        node.server.register(api.REMOVE_SCHEDULE, self._remove)
 
     def start(self) -> None:
         self._tasks.begin(self._watcher.run(), "schedules")
@@ -78,7 +64,7 @@ class ScheduleService:
 
     def overview(self) -> list[ScheduleInfo]:
         """The schedules of all users, as this node knows them. It needs no quorum."""
-        return [views.info_of(self._machine, schedule) for _, schedule in sorted(self._watcher.schedules.items())]
+        return [views.info_of(self._node.machine, schedule) for _, schedule in sorted(self._watcher.schedules.items())]
 
     async def owners(self) -> dict[str, str]:
         """By schedule, at least as new as this node's state machine."""
@@ -96,17 +82,17 @@ class ScheduleService:
                 raise Conflict(f"schedule {name} has passed to {old.owner} meanwhile")
             new = replace(old, owner=to)
             if not call.actor.may(Role.ADMIN):
-                await self._check_room(present_actor(self._machine.roster, to))
+                await self._check_room(present_actor(self._node.machine.roster, to))
             else:
                 with suppress(PermissionDenied):  # reported below
-                    new = await self._run_as(new, present_actor(self._machine.roster, to))
+                    new = await self._run_as(new, present_actor(self._node.machine.roster, to))
             return new
 
         while (settings := await transferred(old := (await self._find(name, call)).settings)) != old:
             if old.owner == to:
                 await self._put(settings, "accept", call)
                 continue
-            await self._cluster.propose(
+            await self._node.cluster.propose(
                 Transfer(((SCHEDULE, name),), owner, to), actor=call.actor, timeout_s=left_s(call)
             )
             with suppress(Conflict):  # another call has changed it meanwhile
@@ -120,14 +106,14 @@ class ScheduleService:
 
     async def _add(self, call: Call[AddSchedule]) -> ScheduleInfo:
         spec = call.request.spec
-        _check_spec(spec, self._now_ms())
+        _check_spec(spec, self._node.now_ms())
         async with self._adding:
             while True:
-                await self._cluster.read(left_s(call))
+                await self._node.cluster.read(left_s(call))
                 if await self._records.find(spec.name) is not None:
                     return await self._change(call, spec.name, "change", partial(self._changed, spec, call.actor))
                 if await self._put(await self._new(spec, call.actor), "add", call):
-                    return views.info_of(self._machine, await self._find(spec.name, call))
+                    return views.info_of(self._node.machine, await self._find(spec.name, call))
 
     async def _check_room(self, owner: Actor) -> None:
         if list((await self.owners()).values()).count(owner.name) >= USER_SCHEDULES_MAX and not owner.may(Role.ADMIN):
@@ -145,9 +131,9 @@ class ScheduleService:
             owner=actor.name,
             runs_as=actor.name,
             model_owners=self._model_owners(spec),
-            cluster=self._machine.roster.cluster,
-            created_ms=self._now_ms(),
-            after_ms=self._now_ms(),
+            cluster=self._node.machine.roster.cluster,
+            created_ms=self._node.now_ms(),
+            after_ms=self._node.now_ms(),
         )
 
     async def _changed(self, spec: ScheduleSpec, actor: Actor, old: Settings) -> Settings:
@@ -160,7 +146,7 @@ class ScheduleService:
         if spec.dataset.model != old.spec.dataset.model:
             settings = replace(settings, model_owners=self._model_owners(spec))
         if (spec.cron, spec.time_zone) != (old.spec.cron, old.spec.time_zone):
-            settings = replace(settings, after_ms=self._now_ms())
+            settings = replace(settings, after_ms=self._node.now_ms())
         return settings
 
     async def _run_as(self, old: Settings, actor: Actor) -> Settings:
@@ -172,8 +158,8 @@ class ScheduleService:
         return replace(old, runs_as=actor.name, earlier_writers=tuple(writers[-WRITERS_MAX:]))
 
     async def _list(self, call: Call[Empty]) -> ScheduleList:
-        await self._cluster.read(left_s(call))
-        infos = [views.info_of(self._machine, schedule) for schedule in await self._records.all()]
+        await self._node.cluster.read(left_s(call))
+        infos = [views.info_of(self._node.machine, schedule) for schedule in await self._records.all()]
         own = [info.name for info in infos if info.owner == call.actor.name]
         return ScheduleList([info for info in infos if info.is_visible_to(call.actor)], own)
 
@@ -187,15 +173,15 @@ class ScheduleService:
             self._check_owner(call.actor, schedule)
             if (user := schedule.settings.runs_as) != call.actor.name and not call.actor.may(Role.ADMIN):
                 raise PermissionDenied(f"schedule {name} runs as {user}: first `idunno schedule accept {name}`")
-            await record_change(self._cluster, call, "schedule.run", name, f"job {job}", schedule.settings.owner)
+            await record_change(self._node.cluster, call, "schedule.run", name, f"job {job}", schedule.settings.owner)
 
         async def here(timeout_s: float) -> Empty:
             if (refusal := await self._launcher.run_now(name, job, admit)) is not None:
-                await record_change(self._cluster, call, "schedule.run", name, f"did not start: job {job}", owner)
+                await record_change(self._node.cluster, call, "schedule.run", name, f"did not start: job {job}", owner)
                 raise refusal
             return Empty()
 
-        return await self._cluster.respond_at_leader(api.RUN_SCHEDULE, call, here)
+        return await self._node.cluster.respond_at_leader(api.RUN_SCHEDULE, call, here)
 
     async def _pause(self, call: Call[ByName]) -> ScheduleInfo:
         async def paused(old: Settings) -> Settings:
@@ -206,12 +192,12 @@ class ScheduleService:
 
     async def _resume(self, call: Call[ByName]) -> ScheduleInfo:
         async def resumed(old: Settings) -> Settings:
-            if not old.paused and not views.why_paused(self._machine, old):
+            if not old.paused and not views.why_paused(self._node.machine, old):
                 return old
             # After a restore, an admin resumes the schedules of all users.
             new = old if call.actor.may(Role.ADMIN) else await self._run_as(old, call.actor)
-            cluster, owners = self._machine.roster.cluster, self._model_owners(old.spec)
-            return replace(new, paused=False, cluster=cluster, model_owners=owners, after_ms=self._now_ms())
+            cluster, owners = self._node.machine.roster.cluster, self._model_owners(old.spec)
+            return replace(new, paused=False, cluster=cluster, model_owners=owners, after_ms=self._node.now_ms())
 
         return await self._change(call, call.request.name, "resume", resumed)
 
@@ -220,7 +206,7 @@ class ScheduleService:
 
     async def _remove(self, call: Call[ByName]) -> Empty:
         schedule = await self._find(call.request.name, call)
-        await record_change(self._cluster, call, "schedule.remove", schedule.name, owner=schedule.settings.owner)
+        await record_change(self._node.cluster, call, "schedule.remove", schedule.name, owner=schedule.settings.owner)
         await self._records.remove(schedule.name)
         return Empty()
 
@@ -237,20 +223,20 @@ class ScheduleService:
             schedule = await self._find(name, call, or_its_user=or_its_user)
             settings = await change(schedule.settings)
             if settings == schedule.settings or await self._put(settings, verb, call):
-                return views.info_of(self._machine, replace(schedule, settings=settings))
+                return views.info_of(self._node.machine, replace(schedule, settings=settings))
 
     async def _put(self, settings: Settings, verb: str, call: Call[Any]) -> bool:
         """False: another call has changed them meanwhile."""
         spec = settings.spec
         detail = f"{spec.dataset.model} at {spec.cron}, as {settings.runs_as}"
-        await record_change(self._cluster, call, f"schedule.{verb}", spec.name, detail, settings.owner)
+        await record_change(self._node.cluster, call, f"schedule.{verb}", spec.name, detail, settings.owner)
         with suppress(Conflict):
             await self._records.put_settings(settings)
             return True
         return False
 
     async def _find(self, name: str, call: Call[Any], *, or_its_user: bool = False) -> Schedule:
-        await self._cluster.read(left_s(call))
+        await self._node.cluster.read(left_s(call))
         schedule = await self._records.get(check_label("schedule", name))
         if not (or_its_user and schedule.settings.runs_as == call.actor.name):
             self._check_owner(call.actor, schedule)
@@ -258,11 +244,11 @@ class ScheduleService:
 
     def _check_owner(self, actor: Actor, schedule: Schedule) -> None:
         owner = schedule.settings.owner
-        if not self._machine.shares.allows(actor, SCHEDULE, schedule.name, owner):
+        if not self._node.machine.shares.allows(actor, SCHEDULE, schedule.name, owner):
             raise PermissionDenied(f"schedule {schedule.name} belongs to {owner}: use another name, or ask an admin")
 
     def _model_owners(self, spec: ScheduleSpec) -> list[str]:
-        return code_owners(self._machine, spec.dataset.model, in_job=True)
+        return code_owners(self._node.machine, spec.dataset.model, in_job=True)
 
 
 def _check_spec(spec: ScheduleSpec, now_ms: int) -> None:

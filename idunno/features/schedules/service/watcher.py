@@ -6,19 +6,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import Index
 from idunno.base.tasks import is_set_within
-from idunno.coordinator.applier import Applier
-from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.names import SCHEDULES
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.launcher import Launcher
 from idunno.features.schedules.service.records import Schedule, ScheduleRecords
+from idunno.node.system.context import NodeContext
 
 log = logging.getLogger("idunno.node")
 
@@ -29,23 +28,17 @@ SLEEP_MAX_S: Final = 60.0
 
 
 class Watcher:
-    def __init__(
-        self,
-        cluster: Coordinator,
-        applier: Applier,
-        records: ScheduleRecords,
-        launcher: Launcher,
-        now_ms: Callable[[], int],
-    ) -> None:
-        self._driver = cluster.driver
-        self._machine = cluster.machine
+    """Follows the schedules, and calls the launcher when one has work."""
+
+    def __init__(self, node: NodeContext, records: ScheduleRecords, launcher: Launcher) -> None:
+        self._driver = node.cluster.driver
+        self._node = node
         self._records = records
         self._launcher = launcher
-        self._now_ms = now_ms
         self._changed = asyncio.Event()
         self.schedules: dict[str, Schedule] = {}
-        applier.subscribe(self._follow, e.VersionMade, e.FileDeleted, e.JobChanged, e.JobsReplaced, e.ModelChanged)
-        cluster.driver.on_leader.append(lambda leader, term: self._changed.set())
+        node.applier.subscribe(self._follow, e.VersionMade, e.FileDeleted, e.JobChanged, e.JobsReplaced, e.ModelChanged)
+        node.cluster.driver.on_leader.append(lambda leader, term: self._changed.set())
 
     async def run(self) -> None:
         while True:
@@ -64,7 +57,7 @@ class Watcher:
         if not self.schedules or not self._driver.is_leader:
             return False
         if isinstance(effect, e.JobChanged):
-            job = self._machine.ledger.find(effect.job)
+            job = self._node.machine.ledger.find(effect.job)
             return job is not None and job.dataset is not None and bool(job.finished_ms)
         return True
 
@@ -72,7 +65,7 @@ class Watcher:
         """Returns the time until the next check; None: only after a change."""
         if self._driver.leader is None:  # nothing can be read
             return None
-        began_ms, names = self._now_ms(), self._records.names()
+        began_ms, names = self._node.now_ms(), self._records.names()
         self.schedules = {name: self.schedules[name] for name in names if name in self.schedules}
         succeeded = [await _attempt(self._refresh(name), name) for name in names]
         # Of two schedules that share an output, the one that has waited longer goes first.
@@ -91,9 +84,9 @@ class Watcher:
         """A schedule that was due at `checked_ms` waits for the end of a job."""
         if not self._driver.is_leader:
             return None
-        times = [views.due_ms(self._machine, schedule) for schedule in self.schedules.values()]
+        times = [views.due_ms(self._node.machine, schedule) for schedule in self.schedules.values()]
         coming = [due_ms for due_ms in times if due_ms is not None and due_ms > checked_ms]
-        return min(SLEEP_MAX_S, (min(coming) - self._now_ms()) / 1000) if coming else None
+        return min(SLEEP_MAX_S, (min(coming) - self._node.now_ms()) / 1000) if coming else None
 
 
 async def _attempt(step: Awaitable[None], name: str) -> bool:

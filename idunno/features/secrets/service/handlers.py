@@ -9,8 +9,7 @@ from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
 from idunno.base.ids import Index, NodeId, check_label
 from idunno.base.text import one_line, some_of
 from idunno.base.times import iso_time
-from idunno.coordinator.applier import Applier
-from idunno.coordinator.ports import Log, is_forwarded
+from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, RosterChanged, SecretSet
 from idunno.coordinator.state_machine.schema.records import ModelRecord
@@ -20,7 +19,8 @@ from idunno.features.secrets import api
 from idunno.features.secrets.core.sealing import KEY_FILE, seal, unseal
 from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.models.hosted.variables import checked_variables
-from idunno.wire.calls import Call, Empty, Peers, Q, Registrar, left_s
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Call, Empty, Q, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
@@ -33,35 +33,28 @@ LISTED_MAX: Final = 20
 
 
 class SecretService(SecretSource):
-    def __init__(
-        self,
-        me: NodeId,
-        cluster: Log,
-        applier: Applier,
-        peers: Peers,
-        server: Registrar,
-        keys: KeyRing,
-        host: Callable[[str, int], ModelHost | None],
-    ) -> None:
-        self._me, self._cluster, self._machine, self._peers = me, cluster, cluster.machine, peers
+    """Serves the RPCs on secrets, and unseals them for this node's models."""
+
+    def __init__(self, node: NodeContext, keys: KeyRing, host: Callable[[str, int], ModelHost | None]) -> None:
+        self._node = node
         self._keys, self._host = keys, host
-        applier.subscribe(self._follow, ModelChanged, RosterChanged, SecretSet)
-        server.register(api.SET_SECRET, self._set)
-        server.register(api.REMOVE_SECRET, self._remove)
-        server.register(api.SECRETS, self._list)
-        server.register(api.SEAL_ENV, self._seal_env)
-        server.register(api.RESTARTS, self._restarts)
+        node.applier.subscribe(self._follow, ModelChanged, RosterChanged, SecretSet)
+        node.server.register(api.SET_SECRET, self._set)
+        node.server.register(api.REMOVE_SECRET, self._remove)
+        node.server.register(api.SECRETS, self._list)
+        node.server.register(api.SEAL_ENV, self._seal_env)
+        node.server.register(api.RESTARTS, self._restarts)
 
     # -- for this node's models --------------------------------------------------------------------
 
     def revision(self, key: Key) -> list[SecretRecord] | None:
-        version = self._machine.registry.version(*key)
-        return None if version is None or version.denied else self._machine.secrets.of_version(version)
+        version = self._node.machine.registry.version(*key)
+        return None if version is None or version.denied else self._node.machine.secrets.of_version(version)
 
     async def read(self, key: Key) -> Secrets:
         if self.revision(key) is None:  # the scheduler may be ahead of this node
-            await self._cluster.read(READ_S)
-        version, records = self._machine.registry.version(*key), self.revision(key)
+            await self._node.cluster.read(READ_S)
+        version, records = self._node.machine.registry.version(*key), self.revision(key)
         if version is None or records is None:
             raise PermissionDenied(version.denied if version else "the version was removed: see `idunno models`")
         values: dict[str, str] = {}
@@ -80,7 +73,7 @@ class SecretService(SecretSource):
         if not isinstance(effect, ModelChanged):
             self._keys.may_lack.set()
             return
-        for version in self._machine.registry.versions(effect.model):
+        for version in self._node.machine.registry.versions(effect.model):
             if version.access.secrets and (host := self._host(version.model, version.version)) is not None:
                 host.restarts.check()
 
@@ -88,20 +81,22 @@ class SecretService(SecretSource):
 
     async def _user(self, call: Call[Q]) -> str:
         """The caller, once this node is up to date. Raises Conflict, PermissionDenied."""
-        machine = await self._cluster.read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         if (version := machine.roster.machine_version) < api.SINCE:
             raise Conflict(f"state machine version {version} has no secrets: run `idunno upgrade`")
         trust.check_user(machine, call.actor.name)
         return call.actor.name
 
     def _versions_with(self, user: str, name: str) -> list[ModelRecord]:
-        return [version for version in trust.versions_of(self._machine, user) if name in version.access.secrets]
+        return [version for version in trust.versions_of(self._node.machine, user) if name in version.access.secrets]
 
     async def _set(self, call: Call[api.PutSecret]) -> Empty:
         user, name = await self._user(call), call.request.name
         values = checked_variables({name: call.request.value})
         command = SetSecret(name, seal(await self._keys.durable_key(left_s(call)), user, name, values))
-        await self._cluster.propose(command, actor=call.actor, request=call.request.request, timeout_s=left_s(call))
+        await self._node.cluster.propose(
+            command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
+        )
         return Empty()
 
     async def _remove(self, call: Call[api.DropSecret]) -> Empty:
@@ -114,33 +109,37 @@ class SecretService(SecretSource):
                 f"with `idunno secret rm {name} --force`"
             )
         command = RemoveSecret(name)
-        await self._cluster.propose(command, actor=call.actor, request=call.request.request, timeout_s=left_s(call))
+        await self._node.cluster.propose(
+            command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
+        )
         return Empty()
 
     async def _list(self, call: Call[Empty]) -> api.SecretList:
         user = await self._user(call)
-        versions = trust.versions_of(self._machine, user)
+        versions = trust.versions_of(self._node.machine, user)
 
         def info(record: SecretRecord) -> api.SecretInfo:
             models = sorted({version.model for version in versions if record.name in version.access.secrets})
             return api.SecretInfo(record.name, iso_time(record.at_ms), models)
 
-        own = [record for record in self._machine.secrets.records() if record.owner == user and not record.is_env_file]
+        own = [
+            record for record in self._node.machine.secrets.records() if record.owner == user and not record.is_env_file
+        ]
         return api.SecretList([info(record) for record in sorted(own, key=lambda record: record.name)])
 
     async def _seal_env(self, call: Call[api.EnvFile]) -> api.SealedEnv:
         user, model = await self._user(call), check_label("model", call.request.model)
-        values, serving = checked_variables(call.request.values), self._machine.registry.find(model)
+        values, serving = checked_variables(call.request.values), self._node.machine.registry.find(model)
         name = env_file_name(model, serving.version if serving else 0)
-        old = record.sealed if (record := self._machine.secrets.find(user, name)) else b""
+        old = record.sealed if (record := self._node.machine.secrets.find(user, name)) else b""
         sealed = seal(await self._keys.durable_key(left_s(call), like=old), user, name, values)
         return api.SealedEnv(sealed, sealed == old)
 
     async def _restarts(self, call: Call[api.AskRestarts]) -> api.Restarts:
-        versions, roster = self._versions_with(await self._user(call), call.request.name), self._machine.roster
+        versions, roster = self._versions_with(await self._user(call), call.request.name), self._node.machine.roster
         pending, failed = list[str](), list[str]()
         for version in versions:
-            where = f"{version.model} version {version.version} on {roster.name(self._me)}"
+            where = f"{version.model} version {version.version} on {roster.name(self._node.id)}"
             if (host := self._host(version.model, version.version)) is None:
                 continue
             if host.restarts.error:
@@ -150,9 +149,11 @@ class SecretService(SecretSource):
         if not is_forwarded(call):
 
             async def ask(node: NodeId) -> api.Restarts:
-                return await self._peers.to(node).call(api.RESTARTS, call.request, timeout_s=ASK_S, actor=call.actor)
+                return await self._node.peers.to(node).call(
+                    api.RESTARTS, call.request, timeout_s=ASK_S, actor=call.actor
+                )
 
-            workers = {worker.node for version in versions for worker in version.workers} - {self._me}
+            workers = {worker.node for version in versions for worker in version.workers} - {self._node.id}
             responses, errors = await ask_all(sorted(workers.intersection(roster.present_nodes())), ask)
             pending += [f"{roster.name(node)}, which does not respond" for node in errors]
             for response in responses.values():

@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
 
-from idunno.base.disk import Disk
 from idunno.base.errors import Corrupt, IdunnoError, NotFound, PermissionDenied, Unavailable
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, is_set_within
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED
 from idunno.features.secrets.core.sealing import KEY_BYTES, KEY_FILE, decode_keys, encode_keys, id_of, key_id_in
-from idunno.wire.calls import HEADER_BYTES_MAX, Call, Method, Peers, Registrar, Role
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import HEADER_BYTES_MAX, Call, Method, Role
 from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
@@ -40,23 +39,17 @@ EXCHANGE_KEYS: Final = Method("secret.exchange-keys", KeyFile, KeyFile, Role.NOD
 
 
 class KeyRing:
-    def __init__(
-        self,
-        me: NodeId,
-        machine: ClusterStateMachine,
-        disk: Disk,
-        peers: Peers,
-        server: Registrar,
-        random_bytes: Callable[[int], bytes],
-    ) -> None:
-        self._me, self._machine, self._disk, self._peers, self._random_bytes = me, machine, disk, peers, random_bytes
+    """This node's copies of the keys that seal secrets."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
         self._keys: dict[bytes, bytes] = {}  # by id; all are synced
         self._is_read = False
         self._writing, self._creating = asyncio.Lock(), asyncio.Lock()
         self.may_lack = asyncio.Event()
         """Set it when secrets or nodes have changed."""
         self._tasks = Tasks()
-        server.register(EXCHANGE_KEYS, self._on_exchange)
+        node.server.register(EXCHANGE_KEYS, self._on_exchange)
 
     def start(self) -> None:
         self._tasks.begin(self._fetch_for_ever(), "keys of secrets")
@@ -83,7 +76,7 @@ class KeyRing:
         async with self._creating:
             await self._add(())
             if not self._keys:
-                await self._add([self._random_bytes(KEY_BYTES)])
+                await self._add([self._node.random_bytes(KEY_BYTES)])
         chosen = min(self._keys, key=lambda key_id: (key_id != key_id_in(like), key_id not in used, key_id))
         while True:
             holders, errors = await ask_all(self._others(), self._exchange)
@@ -91,15 +84,15 @@ class KeyRing:
             if 1 + len(holders) >= needed:
                 return self._keys[chosen]
             if clock() + RETRY_S >= end_s:
-                why = "; ".join(f"{self._machine.roster.name(node)}: {error}" for node, error in errors.items())
+                why = "; ".join(f"{self._node.machine.roster.name(node)}: {error}" for node, error in errors.items())
                 raise Unavailable(f"the key for secrets is not on {needed} nodes ({why[:500]}): see `idunno status`")
             await asyncio.sleep(RETRY_S)  # a node that has died is soon not present any more
 
     def _used(self) -> set[bytes]:
-        return {key_id_in(record.sealed) for record in self._machine.secrets.records()}
+        return {key_id_in(record.sealed) for record in self._node.machine.secrets.records()}
 
     def _others(self) -> list[NodeId]:
-        return [node for node in self._machine.roster.present_nodes() if node != self._me]
+        return [node for node in self._node.machine.roster.present_nodes() if node != self._node.id]
 
     async def _fetch(self, wanted: set[bytes]) -> None:
         if wanted:
@@ -120,7 +113,9 @@ class KeyRing:
 
     async def _exchange(self, node: NodeId) -> None:
         own = KeyFile(encode_keys(self._keys.values()))
-        await self._add(decode_keys((await self._peers.to(node).call(EXCHANGE_KEYS, own, timeout_s=ASK_S)).content))
+        await self._add(
+            decode_keys((await self._node.peers.to(node).call(EXCHANGE_KEYS, own, timeout_s=ASK_S)).content)
+        )
 
     async def _on_exchange(self, call: Call[KeyFile]) -> KeyFile:
         if call.peer.node is None or call.peer.local:
@@ -136,17 +131,17 @@ class KeyRing:
                 if not self._is_read:
                     self._keys, self._is_read = {id_of(key): key for key in await self._read()}, True
                 if (merged := self._keys | {id_of(key): key for key in keys}) != self._keys:
-                    await self._disk.replace(KEY_FILE, encode_keys(merged.values()), mode=0o600)
+                    await self._node.disk.replace(KEY_FILE, encode_keys(merged.values()), mode=0o600)
                     self._keys = merged
 
         await asyncio.shield(add())  # a write that outlived the lock could replace a later one
 
     async def _read(self) -> list[bytes]:
         try:
-            return decode_keys(await self._disk.read_all(KEY_FILE, bytes_max=HEADER_BYTES_MAX))
+            return decode_keys(await self._node.disk.read_all(KEY_FILE, bytes_max=HEADER_BYTES_MAX))
         except NotFound:
             return []
         except Corrupt as error:  # the other nodes have copies
             log.warning("key of secrets moved aside", extra={"error": str(error)})
-            await self._disk.rename(KEY_FILE, f"{KEY_FILE}.damaged")
+            await self._node.disk.rename(KEY_FILE, f"{KEY_FILE}.damaged")
             return []

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, is_set_within
-from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.schema.records import NodeRecord, may_work
 from idunno.features.streams.api import LEASE_S, Assignment, Progress
 from idunno.features.streams.core.specs import connectors_of
@@ -25,7 +24,7 @@ from idunno.features.streams.service import reports, turns
 from idunno.features.streams.service.processes import Processes
 from idunno.features.streams.service.records import Records, Stream
 from idunno.features.streams.service.run import Run
-from idunno.wire.calls import Peers
+from idunno.node.system.context import NodeContext
 
 log = logging.getLogger("idunno.node")
 
@@ -41,11 +40,10 @@ TURNS_MAX: Final = 6
 
 
 class Keeper:
-    def __init__(
-        self, me: NodeId, boot: int, cluster: Coordination, records: Records, peers: Peers, processes: Processes
-    ) -> None:
-        self._me, self._boot, self._cluster, self._records = me, boot, cluster, records
-        self._peers, self._processes = peers, processes
+    """Claims streams for this node, and keeps them running."""
+
+    def __init__(self, node: NodeContext, records: Records, processes: Processes) -> None:
+        self._node, self._records, self._processes = node, records, processes
         self._runs: dict[str, Run] = {}  # also ended ones, while this node has the claim
         self._seen: dict[str, int] = {}  # the versions of their settings
         self._successors: dict[str, NodeRecord] = {}  # of the streams that fail here
@@ -107,7 +105,7 @@ class Keeper:
         """Returns the time until the next check; None: only after a change."""
         until_s = self._processes.now_s() + LEASE_S
         if self._runs or self._records.names():
-            await self._cluster.read(CHECK_S)
+            await self._node.cluster.read(CHECK_S)
         streams = await self._records.all()
         mine = {one.name: one for one in streams if self._is_mine(one)}
         self._seen = {name: one.settings.version for name, one in mine.items()}
@@ -117,8 +115,8 @@ class Keeper:
                 if run.has_ended.is_set():
                     del self._runs[name]
         self._successors = {name: node for name, node in self._successors.items() if name in mine}
-        me = self._cluster.machine.roster.find(self._me)
-        is_working = me is not None and may_work(me, self._cluster.now_ms())
+        me = self._node.machine.roster.find(self._node.id)
+        is_working = me is not None and may_work(me, self._node.now_ms())
         leaving = [one for one in mine.values() if not is_working or one.name in self._successors]
         for one in mine.values():
             if not one.is_paused and one not in leaving:
@@ -135,8 +133,8 @@ class Keeper:
 
     def _is_mine(self, stream: Stream) -> bool:
         claim = stream.claim
-        is_held = turns.holder_of(claim, self._cluster.machine.roster) is not None
-        return is_held and (claim.node, claim.boot) == (self._me, self._boot)
+        is_held = turns.holder_of(claim, self._node.machine.roster) is not None
+        return is_held and (claim.node, claim.boot) == (self._node.id, self._node.boot)
 
     def _confirm(self, stream: Stream, until_s: float) -> None:
         settings, run = stream.settings, self._runs.get(stream.name)
@@ -154,22 +152,22 @@ class Keeper:
         """Take the unclaimed streams for which it is this node's turn. Returns when to look at the
         others again."""
         now_s, waits_s = self._processes.now_s(), []
-        unclaimed = list(turns.unclaimed(streams, self._cluster.machine.roster, self._cluster.now_ms()))
+        unclaimed = list(turns.unclaimed(streams, self._node.machine.roster, self._node.now_ms()))
         self._unclaimed_since_s = {one.name: self._unclaimed_since_s.get(one.name, now_s) for one, _ in unclaimed}
         for one, order in unclaimed:
-            if self._me not in order or not connectors_of(one.settings.spec) <= self._processes.connectors():
+            if self._node.id not in order or not connectors_of(one.settings.spec) <= self._processes.connectors():
                 waits_s.append(CONFIRM_S)
                 continue
-            turn_s = self._unclaimed_since_s[one.name] + min(order.index(self._me), TURNS_MAX) * TURN_S
+            turn_s = self._unclaimed_since_s[one.name] + min(order.index(self._node.id), TURNS_MAX) * TURN_S
             if now_s < turn_s:
                 waits_s.append(turn_s - now_s)
             else:
-                await self._give(one, self._me, self._boot, one.claim.failures)
+                await self._give(one, self._node.id, self._node.boot, one.claim.failures)
         return waits_s
 
     async def _find_successors(self, mine: list[Stream]) -> None:
         """For the streams that have failed here for too long."""
-        roster, now_s = self._cluster.machine.roster, self._processes.now_s()
+        roster, now_s = self._node.machine.roster, self._processes.now_s()
         failing = [
             one
             for one in mine
@@ -179,10 +177,10 @@ class Keeper:
         ]
         if not failing or now_s < self._asked_s + turns.PATIENCE_S:
             return
-        nodes = turns.working(roster, self._cluster.now_ms())
-        heard = await reports.ask(self._peers, [node.node for node in nodes])
+        nodes = turns.working(roster, self._node.now_ms())
+        heard = await reports.ask(self._node.peers, [node.node for node in nodes])
         for one in failing:
-            if (successor := turns.next_after(self._me, reports.able(one.settings.spec, nodes, heard))) is None:
+            if (successor := turns.next_after(self._node.id, reports.able(one.settings.spec, nodes, heard))) is None:
                 self._asked_s = now_s
             else:
                 self._successors[one.name] = successor
@@ -200,7 +198,7 @@ class Keeper:
             await self._give(stream, successor.node, successor.boot, earlier + 1)
 
     async def _give(self, stream: Stream, node: NodeId, boot: int, failures: int) -> None:
-        old, machine = stream.claim, self._cluster.machine
+        old, machine = stream.claim, self._node.machine
         takeovers = old.takeovers + (old.attempt > 0)
         claim = replace(old, node=node, boot=boot, attempt=machine.index, takeovers=takeovers, failures=failures)
         with suppress(Conflict):  # another node was faster

@@ -18,15 +18,14 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import BEGINNING_MIN
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import JobRecord, target_of
 from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.propagation import checked, is_sampled, long_id, parse_traceparent
 from idunno.features.tracing.core.spans import context_of, span_id, with_stages
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
-from idunno.membership.core.messages import MemberView
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.handlers.jobs import visible
-from idunno.wire.calls import A, Actor, Call, Empty, Method, Peers, Q, Registrar, Role, left_s
+from idunno.wire.calls import A, Actor, Call, Empty, Method, Q, Role, left_s
 from idunno.wire.fan_out import ask_all
 from idunno.worker.core.task_times import TaskTimes
 
@@ -101,38 +100,30 @@ def _notable(attempts: Iterable[list[Span]], limit: int) -> list[list[Span]]:
 
 
 class TraceService:
-    """`read` waits until `machine` is up to date. `requests`: those of this node's gateway.
-    `now_ms`: the wall clock."""
+    """Builds the traces of jobs and requests. `requests`: those of this node's gateway."""
 
     def __init__(
         self,
-        name: str,
-        registrar: Registrar,
-        peers: Peers,
-        members: Callable[[], list[MemberView]],
-        machine: ClusterStateMachine,
+        node: NodeContext,
         *,
-        read: Callable[[float], Awaitable[ClusterStateMachine]],
         tasks: Callable[[], list[TaskTimes]],
         requests: Callable[..., Awaitable[list[PastRequest]]] | None,
-        now_ms: Callable[[], int],
     ) -> None:
-        self._name, self._peers, self._members, self._machine = name, peers, members, machine
-        self._task_times, self._requests, self._now_ms, self._read = tasks, requests, now_ms, read
+        self._node, self._task_times, self._requests = node, tasks, requests
         self._joined: dict[str, str] = {}
         self._taken_jobs: set[str] = set()
         self._taken_request = 0
-        registrar.register(TRACE, self._trace)
-        registrar.register(JOIN_TRACE, self._join)
-        registrar.register(FIND, self._find)
-        registrar.register(TASKS, self._tasks)
+        node.server.register(TRACE, self._trace)
+        node.server.register(JOIN_TRACE, self._join)
+        node.server.register(FIND, self._find)
+        node.server.register(TASKS, self._tasks)
 
     # -- on each node ------------------------------------------------------------------------------
 
     async def _join(self, call: Call[JoinTrace]) -> Empty:
         if not (traceparent := checked(call.request.traceparent)):
             raise InvalidArgument("a traceparent has the form 00-TRACE-SPAN-01, with 32 and 16 hexadecimal digits")
-        machine = await self._read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         self._joined[visible(machine, call.request.job, call.actor).job] = traceparent
         if len(self._joined) > JOINED_MAX:
             del self._joined[next(iter(self._joined))]
@@ -167,7 +158,7 @@ class TraceService:
             call.request.limit, attempts, key=lambda one: (bool(one.error), one.running, one.ended_s - one.began_s)
         )
         return Tasks(
-            [task_spans(times, self._name, self._now_ms() / 1000 - now_s, now_s) for times in shown],
+            [task_spans(times, self._node.name, self._node.wall_ms() / 1000 - now_s, now_s) for times in shown],
             len(attempts),
             sum(times.task >= 0 and not times.error for times in attempts),
             stages,
@@ -185,7 +176,7 @@ class TraceService:
         ]
         self._taken_jobs &= self._joined.keys()
         for job, traceparent in list(self._joined.items()):
-            record = self._machine.ledger.find(job)
+            record = self._node.machine.ledger.find(job)
             if record is not None and record.finished_ms and is_sampled(traceparent) and job not in self._taken_jobs:
                 self._taken_jobs.add(job)
                 traces.append(Trace(context_of(job, traceparent).trace, [], defaultdict(float), []))
@@ -201,9 +192,9 @@ class TraceService:
         if (given := parse_traceparent(what)) is not None:
             what = given.trace
         with contextlib.suppress(IdunnoError):  # without a scheduler, what this node has applied will do
-            await self._read(READ_S)
+            await self._node.cluster.read(READ_S)
         try:
-            named = visible(self._machine, what, actor).job
+            named = visible(self._node.machine, what, actor).job
         except NotFound:
             named = ""
         silent: dict[str, str] = {}
@@ -238,16 +229,16 @@ class TraceService:
         found = []
         for job in jobs:
             try:
-                found.append(visible(self._machine, job, actor))
+                found.append(visible(self._node.machine, job, actor))
             except (NotFound, PermissionDenied):  # it is forgotten, or another user's in the same trace
                 continue
         return found
 
     async def _add_job(self, trace: Trace, job: JobRecord, traceparent: str, silent: dict[str, str]) -> None:
-        done = self._machine.ledger.counts(job.job).success if self._machine.ledger.find(job.job) else 0
+        done = self._node.machine.ledger.counts(job.job).success if self._node.machine.ledger.find(job.job) else 0
         workers = await self._ask_all(TASKS, AskTasks(job.job, SHOWN_MAX), silent)
         shown = _notable((spans for worker in workers for spans in worker.shown), SHOWN_MAX)
-        seconds = max(0, (job.finished_ms or self._now_ms()) - job.submitted_ms) / 1000
+        seconds = max(0, (job.finished_ms or self._node.wall_ms()) - job.submitted_ms) / 1000
         error = job.state if job.state in ("failed", "cancelled") else ""
         parent = context_of(job.job, traceparent).parent
         trace.spans.append(
@@ -267,11 +258,11 @@ class TraceService:
             )
 
     async def _ask_all(self, method: Method[Q, A], request: Q, silent: dict[str, str]) -> Sequence[A]:
-        members = [member for member in self._members() if member.state != "left" and member.name not in silent]
+        members = [member for member in self._node.members() if member.state != "left" and member.name not in silent]
         silent |= {member.name: member.state for member in members if not member.is_alive}
         names = {member.node: member.name for member in members if member.is_alive}
         responses, errors = await ask_all(
-            names, lambda node: self._peers.to(node).call(method, request, timeout_s=TIMEOUT_S)
+            names, lambda node: self._node.peers.to(node).call(method, request, timeout_s=TIMEOUT_S)
         )
         silent |= {names[node]: str(error)[:200] for node, error in errors.items()}
         return list(responses.values())

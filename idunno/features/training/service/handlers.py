@@ -17,7 +17,6 @@ import msgspec
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.times import iso_time
-from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.permissions import check_read, owns
 from idunno.features.audit.service import record_change
 from idunno.features.training.api import (
@@ -42,7 +41,8 @@ from idunno.features.training.api import (
 from idunno.features.training.service.output import OutputBuffer, rest_of
 from idunno.features.training.service.records import OPEN_MAX, Records, Training
 from idunno.features.training.service.turns import GRACE_MS, worker_of
-from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
+from idunno.node.system.context import NodeContext
+from idunno.wire.calls import Actor, Call, Method, Role, left_s
 
 PRINTED: Final = Method("training.printed", GetTraining, Printed, Role.NODE, provisional=True)
 WAIT_S: Final = 2.0
@@ -62,28 +62,21 @@ WAITS_FOR: Final = (
 
 
 class TrainingService:
-    """`output`: of a training that this node runs."""
+    """Serves the RPCs on trainings. `output`: of a training that this node runs."""
 
-    def __init__(
-        self,
-        cluster: Coordination,
-        records: Records,
-        peers: Peers,
-        server: Registrar,
-        output: Callable[[str], OutputBuffer | None],
-    ) -> None:
-        self._cluster, self._records, self._peers, self._output = cluster, records, peers, output
-        server.register(TRAIN, partial(self._submit, PREFIX))
-        server.register(CONVERT, partial(self._submit, CONVERSION))
-        server.register(GET_TRAINING, self._get)
-        server.register(TRAININGS, self._list)
-        server.register(CANCEL_TRAINING, self._cancel)
-        server.register(PRINTED, self._printed_here)
+    def __init__(self, node: NodeContext, records: Records, output: Callable[[str], OutputBuffer | None]) -> None:
+        self._node, self._records, self._output = node, records, output
+        node.server.register(TRAIN, partial(self._submit, PREFIX))
+        node.server.register(CONVERT, partial(self._submit, CONVERSION))
+        node.server.register(GET_TRAINING, self._get)
+        node.server.register(TRAININGS, self._list)
+        node.server.register(CANCEL_TRAINING, self._cancel)
+        node.server.register(PRINTED, self._printed_here)
 
     async def _submit(self, prefix: str, call: Call[Train]) -> TrainingInfo:
         request, actor = call.request, call.actor
         _check(request, prefix)
-        machine = await self._cluster.read(left_s(call))
+        machine = await self._node.cluster.read(left_s(call))
         others = await self._records.all(prefix)
         if all(one.training != request.training for one in others):
             if sum(not one.has_ended for one in others) >= OPEN_MAX:
@@ -95,7 +88,7 @@ class TrainingService:
                 check_read(file.name, actor, machine)
                 machine.namespace.version(file.name, file.version)
             if prefix != CONVERSION:  # which is part of a deploy
-                await record_change(self._cluster, call, "model.train", request.model, request.training)
+                await record_change(self._node.cluster, call, "model.train", request.model, request.training)
         new = Training(
             training=request.training,
             model=request.model,
@@ -105,7 +98,7 @@ class TrainingService:
             limit_s=request.limit_s,
             keep_owner=request.keep_owner,
             http_key=actor.key,
-            submitted_ms=self._cluster.now_ms(),
+            submitted_ms=self._node.now_ms(),
         )
         try:
             if new.is_conversion:  # a worker runs one at a time, and at normal priority
@@ -120,7 +113,7 @@ class TrainingService:
             return self._info(await self._read(request.training, actor))
 
     def _digest(self, one: Training) -> str:
-        namespace = self._cluster.machine.namespace
+        namespace = self._node.machine.namespace
         files = sorted(
             (file.path, [block.block for block in namespace.version(file.name, file.version).blocks])
             for file in one.files
@@ -129,7 +122,7 @@ class TrainingService:
 
     def _has_result(self, earlier: Training, wanted: Training) -> bool:
         """Whether it has made the files of the conversion `wanted`, and they are still stored."""
-        find = self._cluster.machine.namespace.find
+        find = self._node.machine.namespace.find
         is_same = earlier.state == "success" and earlier.digest == wanted.digest
         return is_same and all(find(file.name) is not None for file in earlier.made)
 
@@ -154,9 +147,11 @@ class TrainingService:
 
     async def _ask_worker(self, training: Training, request: GetTraining, timeout_s: float) -> Printed | None:
         """None: it has no worker that responds."""
-        worker = worker_of(training, self._cluster.machine.roster, self._cluster.now_ms())
+        worker = worker_of(training, self._node.machine.roster, self._node.now_ms())
         try:
-            return await self._peers.to(worker.node).call(PRINTED, request, timeout_s=timeout_s) if worker else None
+            return (
+                await self._node.peers.to(worker.node).call(PRINTED, request, timeout_s=timeout_s) if worker else None
+            )
         except IdunnoError:
             return None
 
@@ -168,7 +163,7 @@ class TrainingService:
         return await output.after(request.attempt, request.offset, min(WAIT_S, request.wait_s))
 
     async def _list(self, call: Call[ListTrainings]) -> Trainings:
-        await self._cluster.read(left_s(call))
+        await self._node.cluster.read(left_s(call))
         seen = [one for one in await self._records.all(PREFIX) if _may_see(call.actor, one)]
         wanted = [one for one in seen if one.owner == call.actor.name or not call.request.own]
         return Trainings(list(await asyncio.gather(*map(self._present_info, wanted))))
@@ -179,11 +174,11 @@ class TrainingService:
             if training.made:
                 raise Conflict(f"the model is trained, and is being deployed: `idunno rollback {training.model}`")
             await record_change(
-                self._cluster, call, "training.cancel", training.training, training.model, training.owner
+                self._node.cluster, call, "training.cancel", training.training, training.model, training.owner
             )
             try:
                 why = f"{call.actor.name} has cancelled it"
-                training = await self._records.end(training, "cancelled", self._cluster.now_ms(), reason=why)
+                training = await self._records.end(training, "cancelled", self._node.now_ms(), reason=why)
             except Conflict:  # a worker has changed it meanwhile
                 training = await self._records.read(training.training)
         return self._info(training)
@@ -196,8 +191,8 @@ class TrainingService:
 
     def _info(self, one: Training, reason: str = "") -> TrainingInfo:
         """`reason`: what its worker reports."""
-        roster = self._cluster.machine.roster
-        worker = worker_of(one, roster, self._cluster.now_ms())
+        roster = self._node.machine.roster
+        worker = worker_of(one, roster, self._node.now_ms())
         waits = not one.has_ended and worker is None
         if worker is not None and worker.presence == "failed":
             reason = f"{worker.name} has failed: unless it is back within {GRACE_MS // 1000} s, the script is restarted"

@@ -26,8 +26,9 @@ from idunno.features.training.service import turns
 from idunno.features.training.service.attempt import Attempts
 from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records, Training
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
-from idunno.wire.calls import Actor, Caller
+from idunno.wire.calls import Actor
 
 log = logging.getLogger("idunno.worker")
 
@@ -48,15 +49,12 @@ class Coordinator(Cluster, Coordination, Protocol):
 
 
 class Trainer:
-    """`here`: calls this node. `prefix`: of the ids that it claims. `eligible`: the worker nodes.
-    `takes`: whether this node runs the code of that owner."""
+    """Claims trainings, and runs them. `prefix`: of the ids that it claims. `eligible`: the worker
+    nodes. `takes`: whether this node runs the code of that owner."""
 
     def __init__(
         self,
-        me: NodeId,
-        boot: int,
-        cluster: Coordinator,
-        here: Caller,
+        node: NodeContext,
         records: Records,
         attempts: Attempts,
         *,
@@ -64,7 +62,7 @@ class Trainer:
         eligible: Callable[[], Sequence[NodeId]],
         takes: Callable[[str], bool],
     ) -> None:
-        self._me, self._boot, self._cluster, self._here = me, boot, cluster, here
+        self._node, self._here = node, node.peers.to(node.id)
         self._records, self._attempts, self._eligible, self._takes = records, attempts, eligible, takes
         self._prefix = prefix
         self._changed = asyncio.Event()
@@ -108,20 +106,20 @@ class Trainer:
                     await self._records.keep_printed(now.training, self._output.whole())
                 self.wake()
         elif unfinished:
-            await self._cluster.read(CALL_S)
+            await self._node.cluster.read(CALL_S)
             await self._take_one()
         return not unfinished
 
     async def _take_one(self) -> None:
-        roster, now_ms = self._cluster.machine.roster, self._cluster.now_ms()
+        roster, now_ms = self._node.machine.roster, self._node.now_ms()
         trainings = [self._as_it_is(one) for one in await self._records.all(self._prefix) if not one.has_ended]
         for one in trainings:
             if turns.worker_of(one, roster, now_ms) is not None:
                 continue
             free = turns.free_workers(one, trainings, self._eligible(), roster, now_ms)
-            if self._me not in free or not self._takes(one.owner):
+            if self._node.id not in free or not self._takes(one.owner):
                 continue
-            if await tasks.is_set_within(self._changed, min(free.index(self._me), TURNS_MAX) * TURN_S):
+            if await tasks.is_set_within(self._changed, min(free.index(self._node.id), TURNS_MAX) * TURN_S):
                 return
             with suppress(Conflict):  # another worker was faster, or it was cancelled
                 await self._take(one, now_ms)
@@ -129,7 +127,7 @@ class Trainer:
 
     def _as_it_is(self, training: Training) -> Training:
         """This worker runs nothing now, whatever a record claims."""
-        return msgspec.structs.replace(training, state="waiting") if training.node == self._me else training
+        return msgspec.structs.replace(training, state="waiting") if training.node == self._node.id else training
 
     async def _take(self, training: Training, now_ms: int) -> None:
         if training.attempt >= ATTEMPTS_MAX:
@@ -140,7 +138,7 @@ class Trainer:
             return
         state, attempt = "deploying" if training.made else "running", training.attempt + 1
         self._mine = await self._records.change(
-            training, state=state, node=self._me, boot=self._boot, attempt=attempt, reason=""
+            training, state=state, node=self._node.id, boot=self._node.boot, attempt=attempt, reason=""
         )
         self._output = OutputBuffer(attempt)
         self._work = self._tasks.begin(self._run(self._mine), f"training {training.training}")
@@ -171,7 +169,7 @@ class Trainer:
             await self._records.keep_printed(training.training, self._output.whole())
             if failure is None or isinstance(failure, FINAL):
                 state = "success" if failure is None else "failed"
-                await self._records.end(training, state, self._cluster.now_ms(), reason=why, model_version=version)
+                await self._records.end(training, state, self._node.now_ms(), reason=why, model_version=version)
             else:
                 await self._records.change(training, state="waiting", reason=why)
             log.info("training ended", extra={**fields, "version": version, "code": failure.code if failure else ""})
@@ -180,7 +178,7 @@ class Trainer:
 
     async def _deploy(self, training: Training) -> int:
         """Returns the version once it is serving. It inherits the previous version's settings."""
-        machine, settings = self._cluster.machine, await self._records.settings(training)
+        machine, settings = self._node.machine, await self._records.settings(training)
         if (needed := settings.machine_version) > machine.roster.machine_version:
             raise ModelFailed(f"its model.toml needs state machine version {needed}: run `idunno upgrade`")
         request = DeployModel(
@@ -205,7 +203,7 @@ class Trainer:
         async def here(timeout_s: float) -> ModelInfo:
             return await self._here.call(DEPLOY, request, timeout_s=timeout_s, actor=owner)
 
-        info = await self._cluster.ask_leader(DEPLOY, request, here, timeout_s=CALL_S, actor=owner, again=True)
+        info = await self._node.cluster.ask_leader(DEPLOY, request, here, timeout_s=CALL_S, actor=owner, again=True)
         version = info.version
         while info.version == version and info.state not in ("deployed", "failed"):
             info = await self._here.call(GET_MODEL, GetModel(training.model, POLL_S, info), timeout_s=CALL_S)

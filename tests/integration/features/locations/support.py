@@ -18,6 +18,7 @@ from idunno.jobs.store import ABSENT, STAGED, Copy, Entry
 from idunno.jobs.urls import split
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.wire.calls import Actor, Peer, Role
+from tests.support.fake_cluster import node_context
 from tests.unit.sdfs.world import MB, Coordination, World, content_of, inline
 
 ADMIN = Actor("root@local", Role.ADMIN)
@@ -33,8 +34,9 @@ class Nodes:
             directory = folder / node.name
             directory.mkdir()
             disk, external = RealDisk(str(directory), offload), TransferProcess(directory)
-            parts = {"disk": disk, "offload": inline, "rng": random.Random(node.name), "external": external}
-            self.services.append(LocationService(node.id, Coordination(world), node, node.server, **parts))
+            parts = {"disk": disk, "offload": inline, "rng": random.Random(node.name)}
+            context = node_context(id=node.id, cluster=Coordination(world), peers=node, server=node.server, **parts)
+            self.services.append(LocationService(context, external=external))
         self.service = self.services[0]
         self.store = self.service.of("alice")
 

@@ -17,6 +17,7 @@ from idunno.models.options import BatchOptions
 from idunno.scheduler.handlers.jobs import _output
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.leader.expiry import Expiry
+from tests.support.fake_cluster import node_context
 from tests.support.state_machine import ALICE, BOB, HOUR_MS, N1, N2, SYSTEM, World, done
 from tests.unit.gateway.transport import one_request
 
@@ -32,7 +33,9 @@ class Node:
 
     def __init__(self, world):
         self.world, self.machine, self.contents = world, world.machine, {}
-        self.service = BatchService(N1, self, self, SimpleNamespace(register=lambda method, handler: None))
+        self.service = BatchService(
+            node_context(id=N1, cluster=self, files=self, server=SimpleNamespace(register=lambda method, handler: None))
+        )
         self.session = self.file_client = self
 
     def now_ms(self):

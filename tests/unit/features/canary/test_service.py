@@ -16,6 +16,7 @@ from idunno.features.canary.core.pairs import Sample
 from idunno.features.canary.service import ROUND_S, CanaryService, rolled_back
 from idunno.scheduler.api.canary import CANARY, GetCanary, encode_rule
 from idunno.wire.calls import Actor, Role
+from tests.support.fake_cluster import node_context
 from tests.support.state_machine import ALICE, BOB, N1, N2, SYSTEM, World, block
 
 pytestmark = pytest.mark.virtual_time
@@ -61,7 +62,7 @@ class Cluster:
 
     async def lead(self, rounds, actor=ALICE):
         """A new leader judges so many rounds. Returns the report."""
-        service = CanaryService(N1, self, self, self, None, random.Random(1))
+        service = CanaryService(node_context(id=N1, cluster=self, peers=self, server=self, rng=random.Random(1)), None)
         service.role_changed(True)
         await asyncio.sleep((rounds + 0.5) * ROUND_S)
         await service.stop()

@@ -18,6 +18,7 @@ from idunno.node.gateway.user_calls import UserCalls
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.rpc import Server, connect_socket
+from tests.support.fake_cluster import node_context
 from tests.support.fake_models import FakePredictions
 from tests.support.state_machine import N1, SYSTEM, World, c, user
 
@@ -33,11 +34,9 @@ class Site:
         )
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
         SignInService(
-            self.world,
+            node_context(cluster=self.world, server=self.node, now_ms=lambda: 1.8e12),
             None,
-            self.node,
             origins=lambda: origins,
-            now_s=lambda: 1.8e9,
             check_caught_up=self.check_caught_up,
         )
         self.node.register(WATCH, self.watch)

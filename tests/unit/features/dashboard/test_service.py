@@ -15,6 +15,7 @@ from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
 from idunno.gateway.protocols.common import metrics
 from idunno.node.services.status_report import members, status
+from tests.support.fake_cluster import node_context
 from tests.support.state_machine import World
 from tests.support.status import record, seen
 
@@ -58,8 +59,11 @@ class Others:
         loop = asyncio.get_running_loop()
         began = loop.time()
         self.now_s = lambda: 1.8e9 + loop.time() - began
+        self.now_ms = lambda: self.now_s() * 1000
         return History(
-            self.facts.me, self, self, self, counts=self.counts, members=lambda: self.members, now_s=self.now_s
+            node_context(id=self.facts.me, disk=self, peers=self, server=self, now_ms=self.now_ms),
+            counts=self.counts,
+            members=lambda: self.members,
         )
 
 
@@ -127,9 +131,11 @@ async def test_pages_share_one_gathering_which_needs_no_vitals_and_slows_down_in
     differences = SimpleNamespace(by_model={}, is_due=lambda: False)
     history = others.history()
     snapshots = Snapshots(
-        *(others.facts.me, world.machine, seat, history, differences, others, others),
+        node_context(id=others.facts.me, machine=world.machine, peers=others, server=others, now_ms=others.now_ms),
+        seat,
+        history,
+        differences,
         with_http=lambda members: asyncio.sleep(0, members),
-        now_s=others.now_s,
     )
     await asyncio.sleep(60)
     assert others.calls == []

@@ -6,6 +6,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.doctor import service as checkup
 from idunno.features.doctor.api import CHECK
 from idunno.membership.core.messages import MemberView
+from tests.support.fake_cluster import node_context
 from tests.unit.features.doctor.support import WELL, faults
 
 
@@ -37,14 +38,18 @@ async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypa
     monkeypatch.setattr(checkup, "_send_datagrams", send_datagrams)
     for name in "ab":
         nodes[name] = checkup.DoctorService(
-            SimpleNamespace(register=lambda method, it, name=name: handlers.update({(name, method.name): it})),
-            SimpleNamespace(to=to),
-            lambda: members,
-            name,
+            node_context(
+                id=name,
+                server=SimpleNamespace(
+                    register=lambda method, it, name=name: handlers.update({(name, method.name): it})
+                ),
+                peers=SimpleNamespace(to=to),
+                members=lambda: members,
+                machine=ClusterStateMachine(),
+                wall_ms=lambda: 0,
+                random_bytes=bytes,
+            ),
             examine=examine,
-            roster=lambda: ClusterStateMachine().roster,
-            now_ms=lambda: 0,
-            random_bytes=bytes,
         )
     answer = await handlers["a", CHECK.name](None)
     assert [(one.node, one.text) for one in faults(answer.findings)] == [

@@ -8,6 +8,7 @@ from idunno.base.errors import NotFound
 from idunno.features.owners.api import SHARE, TRANSFER, UNSHARE, ChangeOwner
 from idunno.features.owners.service import OwnerService
 from idunno.features.schedules.api import ACCEPT_SCHEDULE
+from tests.support.fake_cluster import node_context
 from tests.support.state_machine import ADMIN, BOB
 from tests.unit.features.schedules.support import running
 
@@ -17,7 +18,7 @@ ALL, SCHEDULE = ChangeOwner("user", "alice", "bob"), ChangeOwner("schedule", "s"
 
 
 async def prepare(cluster):
-    OwnerService(cluster.leader, cluster.leader, cluster.leader.service)
+    OwnerService(node_context(cluster=cluster.leader, server=cluster.leader), cluster.leader.service)
     await cluster.add()
 
 

@@ -14,6 +14,7 @@ from idunno.scheduler.api.replay import Replay, decode
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.replays import VersionRefused
 from idunno.worker.hosting.runner import ModelDied
+from tests.support.fake_cluster import node_context
 
 pytestmark = pytest.mark.virtual_time
 
@@ -114,7 +115,9 @@ async def test_a_slow_version_gets_fewer_rows():
 async def test_the_records_of_ended_processes_are_merged_and_none_is_dropped_for_an_idle_one(monkeypatch):
     monkeypatch.setattr("idunno.features.replay.service.KEPT_BYTES_MAX", 2 * ROWS)
     channels, now_s = ProcessChannels(), asyncio.get_running_loop().time()
-    ReplayService(Mock(), channels, Mock(), Mock(), Mock(), list)
+    ReplayService(
+        node_context(cluster=Mock(), channels=channels, files=Mock(), peers=Mock(), server=Mock(), members=list)
+    )
 
     def process(model):
         channel = Mock(model=model, version=1, activity=Mock(has_mismatch=False))

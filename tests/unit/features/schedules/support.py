@@ -17,6 +17,7 @@ from idunno.features.schedules import api
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.wire.calls import Empty
+from tests.support.fake_cluster import node_context
 from tests.support.state_machine import ALICE, N1, N2, SYSTEM, World, user
 
 MIDNIGHT_MS = int(datetime(2027, 1, 1, tzinfo=UTC).timestamp()) * 1000
@@ -35,7 +36,8 @@ class Node:
         self.freezes_at = None  # half a call: before or after its effect
         self.frozen, self.thawed = asyncio.Event(), asyncio.Event()
         self.service = ScheduleService(
-            me, self, cluster.applier, self, files=self, now_ms=cluster.time_ms, datasets=self
+            node_context(id=me, cluster=self, applier=cluster.applier, server=self, files=self, now_ms=cluster.time_ms),
+            datasets=self,
         )
 
     async def step(self):

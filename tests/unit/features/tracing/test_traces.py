@@ -13,6 +13,7 @@ from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.inference.core.history import PastRequest, Stages
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Actor, Role
+from tests.support.fake_cluster import node_context
 
 TRACE_ID, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 
@@ -49,15 +50,17 @@ class Node:
             MemberView(name, name, "a:1", state, 0, 1, 0, "") for name, state in (("n1", "active"), ("n3", "failed"))
         ]
         self.traces = TraceService(
-            "n1",
-            SimpleNamespace(register=lambda method, it: self.handlers.update({method.name: it})),
-            SimpleNamespace(to=lambda node: SimpleNamespace(call=call)),
-            lambda: members,
-            ClusterStateMachine(),
-            read=lambda timeout_s: asyncio.sleep(0),
+            node_context(
+                name="n1",
+                server=SimpleNamespace(register=lambda method, it: self.handlers.update({method.name: it})),
+                peers=SimpleNamespace(to=lambda node: SimpleNamespace(call=call)),
+                members=lambda: members,
+                machine=ClusterStateMachine(),
+                wall_ms=lambda: 0,
+                cluster=SimpleNamespace(read=lambda timeout_s: asyncio.sleep(0)),
+            ),
             tasks=list,
             requests=requests,
-            now_ms=lambda: 0,
         )
 
     def trace(self, what, name="root", role=Role.ADMIN):

@@ -20,6 +20,7 @@ from idunno.wire import certificates
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.rpc import Server
+from tests.support.fake_cluster import node_context
 from tests.support.worker import until
 from tests.unit.node.gateway.support import ME, OTHER
 
@@ -44,7 +45,12 @@ class Node:
         self.server, self.disk = Server(lambda fingerprint: None, name=node), RealDisk(str(self.folder), inline)
         peers = SimpleNamespace(to=lambda to: LocalCaller(nodes[to].server, Peer(Actor(node, Role.NODE), node=node)))
         held = Secrets(CA_PEM, self.pem, key, b"")
-        self.http = HttpCertificate(node, held, lambda: self.ca_key, self.known, self.disk, peers, self.server)
+        self.http = HttpCertificate(
+            node_context(id=node, disk=self.disk, peers=peers, server=self.server),
+            held,
+            lambda: self.ca_key,
+            self.known,
+        )
         nodes[node] = self
 
     async def start(self, *names: str) -> None:

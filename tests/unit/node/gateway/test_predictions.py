@@ -9,6 +9,7 @@ from idunno.base.errors import CATCHING_UP, DeadlineExceeded, IdunnoError, NotRe
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.node.gateway.predictions import GatewayRpcs, RpcPredictions
 from idunno.wire.attempts import may_pass
+from tests.support.fake_cluster import node_context
 
 pytestmark = pytest.mark.virtual_time
 
@@ -34,7 +35,7 @@ class Gateway:
 
 async def test_a_client_may_retry_elsewhere_while_the_node_catches_up():
     gateway = Gateway()
-    RpcPredictions(None, gateway, GatewayRpcs(gateway), gateway)
+    RpcPredictions(node_context(machine=None, server=gateway), gateway, GatewayRpcs(gateway))
     with pytest.raises(IdunnoError) as refused:
         await gateway.handler(None)
     assert may_pass(refused.value)

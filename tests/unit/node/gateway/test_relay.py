@@ -12,6 +12,7 @@ from idunno.base.errors import ConnectionLost, DeadlineExceeded, NotReady
 from idunno.gateway.control.messages import Predict, Predicted
 from idunno.ipc.inference import BodyRequest, encode
 from idunno.node.gateway import relay
+from tests.support.fake_cluster import node_context
 from tests.support.worker import until
 from tests.unit.node.gateway.support import ME, OTHER, THIRD
 
@@ -25,7 +26,7 @@ class World:
         self.outcomes, self.called, self.responses = outcomes, [], []
         nodes = [SimpleNamespace(node=OTHER, name="n2"), SimpleNamespace(node=THIRD, name="n3")]
         machine = SimpleNamespace(roster=SimpleNamespace(nodes=lambda: nodes))
-        self.relay = relay.Relay(ME, machine, self, self, self, wake=None)
+        self.relay = relay.Relay(node_context(id=ME, machine=machine, peers=self, server=self), self, wake=None)
 
     def register(self, method, handler) -> None: ...
 

@@ -10,6 +10,7 @@ from idunno.node.gateway.route_updates import RouteUpdates
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import Empty, Peer
 from idunno.wire.rpc import LocalCaller, Server
+from tests.support.fake_cluster import node_context
 from tests.support.state_machine import N1, N2, N3, SYSTEM, World
 
 pytestmark = pytest.mark.virtual_time
@@ -25,7 +26,10 @@ async def spread(lags_s):
             return machine
 
         server = Server(lambda _: None, name=node)
-        RouteUpdates(read, lambda node=node: told.add(node), SimpleNamespace(to=callers.get), server)
+        RouteUpdates(
+            node_context(peers=SimpleNamespace(to=callers.get), server=server, cluster=SimpleNamespace(read=read)),
+            lambda node=node: told.add(node),
+        )
         callers[node] = LocalCaller(server, Peer(SYSTEM, node=N1))
     began_s = asyncio.get_running_loop().time()
     await callers[N1].call(SPREAD_NEWS, Empty(), timeout_s=60)

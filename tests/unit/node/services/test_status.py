@@ -7,6 +7,7 @@ import pytest
 
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.node.services.status import StatusService
+from tests.support.fake_cluster import node_context
 from tests.support.state_machine import SYSTEM, World, done
 
 
@@ -16,8 +17,8 @@ def test_status_counts_the_tasks_of_unfinished_jobs_without_a_walk_over_them(mon
     world.planned(4, 4, "job2")
     world.do(done("job1", 0, 4), SYSTEM)
     rest = MagicMock()  # the rest of a node, of which the tasks say nothing
-    others = dict.fromkeys(("files", "scheduler", "health", "now_ms", "shortage", "clock_problem", "loop_late"), rest)
-    seat = StatusService("n1", world.machine, rest, rest, rest, rest, rest, **others)
+    others = dict.fromkeys(("files", "scheduler", "health", "shortage", "clock_problem", "loop_late"), rest)
+    seat = StatusService(node_context(cluster=rest, machine=world.machine, server=rest), rest, rest, **others)
     monkeypatch.delattr(
         Ledger, "unfinished"
     )  # 100,000 of them: 0.3 s of the loop, at each status and each follower's question
