@@ -176,6 +176,8 @@ class _Ensemble:
             return {key: self._average([value[key] for value in values], key) for key in first}
         if (bare := list(map(_unwrapped, values))) != list(values) and types != {dict}:
             return self._average(bare, "")  # ONNX has [1.5] where the libraries have 1.5
+        if any(value != value for value in values):  # NaN in place of a list or a text
+            return None
         raise self._different("outputs", values, "name a field that all have, as in mean:a,b/FIELD")
 
     def _weighted(self, numbers: Sequence[float]) -> float:

@@ -128,7 +128,7 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
 
 class Direct(msgspec.Struct, frozen=True, tag="direct"):
     """Begin to take rows through the stages of an application. It needs no model. The response is
-    Directed."""
+    Direction."""
 
     pipeline: Pipeline
     signatures: list[Signature]  # of each step
@@ -141,9 +141,10 @@ class Direct(msgspec.Struct, frozen=True, tag="direct"):
 
 
 class Continue(msgspec.Struct, frozen=True, tag="continue"):
-    """The call that Directed has asked for has written these blocks."""
+    """The blocks of the call that a Direction has asked for, or the file that has them."""
 
     path: str
+    content: bytes = b""
 
 
 class FixOutputs(msgspec.Struct, frozen=True, tag="fix-outputs"):
@@ -255,7 +256,9 @@ class StepCall(msgspec.Struct, frozen=True):
     rows: int = 0  # in that file
 
 
-class Directed(msgspec.Struct, frozen=True, tag="directed"):
+class Direction(msgspec.Struct, frozen=True, tag="direction"):
+    """A director's response: the next call of a model, or the end of the task."""
+
     size: int  # bytes written
     call: StepCall | None = None  # None: the output is the task's
     errors: int = 0
@@ -279,7 +282,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
 
 
 Response: TypeAlias = (
-    Ready | Loaded | Surveyed | RowCount | TaskResult | Inspected | Sampled | Directed | Answered | Replayed | Refused
+    Ready | Loaded | Surveyed | RowCount | TaskResult | Inspected | Sampled | Direction | Answered | Replayed | Refused
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

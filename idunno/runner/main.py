@@ -44,7 +44,7 @@ from idunno.ipc.control import (
     Continue,
     Count,
     Direct,
-    Directed,
+    Direction,
     FixOutputs,
     Inspect,
     Load,
@@ -117,7 +117,7 @@ class ModelRunner:
         self._new_tasks = partial(Tasks, pause, slicer or TimeSlicer(), in_thread)
         self._tasks = self._new_tasks()
         self._model: BatchedModel | None = None
-        self._directing: Generator[Directed, str, None]  # the last task of an application
+        self._directing: Generator[Direction, bytes, None]  # the last task of an application
         self.observer: Observer | None = None
         self.web: WebApp | None = None
         self.on_web_app: Callable[[WebApp], None] = lambda app: None
@@ -155,7 +155,7 @@ class ModelRunner:
                     self._directing = direct(request)
                     return next(self._directing)
                 case Continue():
-                    return self._directing.send(request.path)
+                    return self._directing.send(request.content or Path(request.path).read_bytes())
                 case Count(split=Scoring() as split):
                     return self._splits.count(self.model(), request, split)
                 case Run(split=Scoring() as split):

@@ -18,7 +18,7 @@ def of_dtype(dtype: Any) -> CellType | None:
         return CellType(dtype.name) if dtype.kind in "Mm" else None
     if hasattr(dtype, "tz"):
         return CellType(f"datetime64[{dtype.unit}]", _zone(dtype.tz))
-    return CellType(str(dtype)) if str(dtype) in NULLABLE else None
+    return CellType(str(dtype)) if hasattr(dtype, "na_value") and str(dtype) in NULLABLE else None
 
 
 def of_value(value: Any) -> CellType | None:

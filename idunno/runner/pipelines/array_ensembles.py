@@ -68,7 +68,7 @@ def _average(members: Sequence[Member], columns: Sequence[Any], example: Any) ->
             return None
         found: dict[str, Any] = {key: _average(members, [one[key] for one in columns], example[key]) for key in example}
         return None if any(mean is None for mean in found.values()) else found
-    if not all(isinstance(column, np.ndarray) for column in columns):
+    if not all(isinstance(column, np.ndarray) and column[0].size == np.size(example) for column in columns):
         return None
     total, weights = np.zeros((len(columns[0]), *np.shape(example))), 0.0
     with np.errstate(all="ignore"):

@@ -1,11 +1,12 @@
 """Takes the rows of one task through the stages of an application, in a process without a model.
 
-Its generators yield each call of a model, and are sent the path of that call's blocks. Rows are
-named by their positions in the task.
+Its generators yield each call of a model, and are sent that call's blocks. Rows are named by
+their positions in the task.
 """
 
 from __future__ import annotations
 
+import io
 import math
 import zlib
 from collections.abc import Generator, Sequence
@@ -24,7 +25,7 @@ from idunno.formats.ensembles import Member
 from idunno.formats.typed_cells import encode_json
 from idunno.formats.values import Values, as_columns, as_list, concatenate, count_of, values_of
 from idunno.inputs.common.rows import Array
-from idunno.ipc.control import Direct, Directed, Skipped, StepCall
+from idunno.ipc.control import Direct, Direction, Skipped, StepCall
 from idunno.jobs.pipeline import params_by_step
 from idunno.models import envelopes, options, results
 from idunno.models.options import Options
@@ -38,7 +39,7 @@ PRIMES: Final = (2, 3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47, 53)
 other and of any period in the rows."""
 
 
-def direct(request: Direct) -> Generator[Directed, str, None]:
+def direct(request: Direct) -> Generator[Direction, bytes, None]:
     """The calls of a task, and then its output. Raises ModelFailed, InvalidArgument, OSError."""
     yield (yield from Director(request).run())
 
@@ -60,7 +61,7 @@ class Director:
         self._rows = TaskRows(request)
         self._inputs: StageOutputs | None = None  # of the present stage; None: the job's input
 
-    def run(self) -> Generator[Directed, str, Directed]:
+    def run(self) -> Generator[Direction, bytes, Direction]:
         steps, outputs = self._pipeline.steps, StageOutputs.joined([])
         for stage, (mode, _) in enumerate(self._pipeline.stages, 1):
             if stage > 1 and mode != "choose":
@@ -101,25 +102,25 @@ class Director:
         starts = [zlib.crc32(name.encode()) for name, _ in split.piece.files] if split else [0]
         return np.take(starts, in_file) if len(starts) > 1 else starts[0] + in_file
 
-    def _call(self, step: int, rows: Array) -> Generator[Directed, str, StageOutputs]:
+    def _call(self, step: int, rows: Array) -> Generator[Direction, bytes, StageOutputs]:
         """The model's output for each of the rows that it does not fail on."""
         if not len(rows):
             return StageOutputs(rows, [])
         if self._inputs is None:
-            path = yield self._with_job_input(step, rows)
-            return self._read(step, path, np.arange(self._rows.count), rows)
-        path = yield self._with_outputs(step, self._inputs.of(rows))
-        return self._read(step, path, rows, rows)
+            content = yield self._with_job_input(step, rows)
+            return self._read(step, content, np.arange(self._rows.count), rows)
+        content = yield self._with_outputs(step, self._inputs.of(rows))
+        return self._read(step, content, rows, rows)
 
-    def _with_job_input(self, step: int, rows: Array) -> Directed:
+    def _with_job_input(self, step: int, rows: Array) -> Direction:
         """The call of a model that reads these rows from the job's input."""
         is_skipped = np.ones(self._rows.count, bool)
         is_skipped[rows] = False
         skipped = Skipped(self._request.first, np.packbits(is_skipped).tobytes() if is_skipped.any() else b"")
         chosen = replace(self._chosen, params=self._params[step], columnar=True, typed=self._pipeline.is_typed)
-        return Directed(0, StepCall(step, options.encode(chosen), skipped))
+        return Direction(0, StepCall(step, options.encode(chosen), skipped))
 
-    def _with_outputs(self, step: int, outputs: Values) -> Directed:
+    def _with_outputs(self, step: int, outputs: Values) -> Direction:
         """The call of a model that reads these outputs, which may hold some of its parameters."""
         params, signature, is_typed = self._params[step], self._request.signatures[step], self._pipeline.is_typed
         declared = [parameter.name for parameter in signature.parameters]
@@ -135,14 +136,13 @@ class Director:
             content, kind = b"".join((results.MAGIC, *blocks)), results.KIND
         Path(self._request.out_path).write_bytes(content)
         chosen = options.encode(Options(params, columnar=True, typed=is_typed))
-        return Directed(len(content), StepCall(step, chosen, kind=kind, rows=rows))
+        return Direction(len(content), StepCall(step, chosen, kind=kind, rows=rows))
 
-    def _read(self, step: int, path: str, read: Array, rows: Array) -> StageOutputs:
+    def _read(self, step: int, content: bytes, read: Array, rows: Array) -> StageOutputs:
         """The outputs of a call. `read`: the rows that its blocks have. `rows`: those of them that
         were not skipped."""
         where = self._pipeline.where(self._pipeline.steps[step].stage, self._pipeline.steps[step])
-        with open(path, "rb") as file:
-            blocks = list(results.blocks(file))
+        blocks = list(results.blocks(io.BytesIO(content)))
         if (count := sum(block.count for block in blocks)) != len(read):
             raise ModelFailed(
                 f"{where}: it returned {count} outputs for {len(read)} rows, but a job needs one for each"

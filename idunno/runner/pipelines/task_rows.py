@@ -13,7 +13,7 @@ from idunno.base.errors import ModelFailed
 from idunno.formats import typed_cells
 from idunno.formats.values import Values, as_columns, as_list, concatenate, take
 from idunno.inputs.common.rows import Array, Bad
-from idunno.ipc.control import Direct, Directed
+from idunno.ipc.control import Direct, Direction
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.jobs.pipeline import common_labels
 from idunno.models import options, results
@@ -70,10 +70,10 @@ class TaskRows:
         """The first call has the ids and kept columns of all rows, even of those that it skips."""
         self._kept = self._kept or [replace(block, outputs=[], errors={}) for block in blocks]
 
-    def finish(self, outputs: StageOutputs) -> Directed:
+    def finish(self, outputs: StageOutputs) -> Direction:
         """Write the task's output. Raises ModelFailed, InvalidArgument, OSError."""
         request, blocks = self._request, self._blocks(outputs)
-        done = Directed(0, None, len(self.errors), self.errors[min(self.errors)] if self.errors else "")
+        done = Direction(0, None, len(self.errors), self.errors[min(self.errors)] if self.errors else "")
         if request.split is not None and request.is_sample:
             return replace(done, form=_sampled_form(request.split, blocks))
         with TaskOutput(request.out_path, inline=0) as out:

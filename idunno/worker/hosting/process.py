@@ -35,7 +35,7 @@ from idunno.ipc.control import (
     Continue,
     Count,
     Direct,
-    Directed,
+    Direction,
     FixOutputs,
     Inspect,
     Inspected,
@@ -109,7 +109,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Ready, Loaded, Surveyed, RowCount, TaskResult, Inspected, Sampled, Directed, Answered, Replayed)
+A = TypeVar("A", Ready, Loaded, Surveyed, RowCount, TaskResult, Inspected, Sampled, Direction, Answered, Replayed)
 
 
 class ChildFactory:
@@ -308,15 +308,15 @@ class ChildRunner:
     async def answer(self, rows: bytes, kind: str, *, timeout_s: float) -> Answered:
         return await self._call(Answer(rows, kind, timeout_s), Answered, "answer the example", timeout_s)
 
-    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Directed:
+    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Direction:
         if isinstance(request, Direct):
             request = replace(request, out_path=self._files.output)
-        elif self.alive:
+        elif self.alive and request.path:
             request = Continue(await self._files.share_input(request.path))
-        directed = await self._call(request, Directed, "combine the outputs of a stage", timeout_s)
-        if directed.size and not await self._files.take_output(out_path, directed.size):
-            await self._fail_protocol(f"it reported an output of {directed.size} bytes, but did not write it")
-        return directed
+        direction = await self._call(request, Direction, "combine the outputs of a stage", timeout_s)
+        if direction.size and not await self._files.take_output(out_path, direction.size):
+            await self._fail_protocol(f"it reported an output of {direction.size} bytes, but did not write it")
+        return direction
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         return await self._call(Replay(record), Replayed, "replay rows", timeout_s)

@@ -12,7 +12,7 @@ from idunno.ipc.control import (
     Continue,
     Count,
     Direct,
-    Directed,
+    Direction,
     FixOutputs,
     Inspect,
     Inspected,
@@ -123,7 +123,7 @@ class Runner(Protocol):
         """Answer an input file as a request. Its errors may quote a row."""
         ...
 
-    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Directed: ...
+    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Direction: ...
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         """Run rows that another version has answered."""

@@ -42,11 +42,15 @@ class Scratch:
                     await file.write(0, [content])
             yield path
         finally:
-            try:
-                await self.clear(path)  # a sandbox may still have a link to it
-                await self.disk.remove(path)
-            except IdunnoError as error:  # the next start of the node removes it
-                log.warning("temporary file of a task not removed", extra={"error": str(error)})
+            await self.discard(path)
+
+    async def discard(self, path: str) -> None:
+        """Remove a file if it exists, and free its space even if a sandbox has a link to it."""
+        try:
+            await self.clear(path)
+            await self.disk.remove(path)
+        except IdunnoError as error:  # the next start of the node removes it
+            log.warning("temporary file of a task not removed", extra={"error": str(error)})
 
     async def clear(self, path: str) -> None:
         async with self._opened(path) as file:

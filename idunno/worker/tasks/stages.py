@@ -1,6 +1,6 @@
 """The scorer that takes a task's rows through an application (decision 65).
 
-Rule 1: the node only passes files. A director (runner/pipelines/) names each call.
+Rule 1: the node only passes bytes. A director (runner/pipelines/) names each call.
 Rule 2: a task holds one model and one slot at a time, so tasks never wait for each other's memory.
 """
 
@@ -19,7 +19,7 @@ from idunno.base.latency import timing_of
 from idunno.ipc.control import (
     Continue,
     Direct,
-    Directed,
+    Direction,
     FixOutputs,
     RowCount,
     Sample,
@@ -42,6 +42,8 @@ from idunno.worker.tasks.state import TaskState
 
 WARM_UP_ROWS: Final = 4
 """The size of a first pass, which also shows whether the rows of a later stage interact."""
+STAGE_INLINE_BYTES: Final = 2 * 1024 * 1024
+"""A smaller output goes to the director in a message. A file costs the node eight disk calls."""
 STEPWISE_ROWS: Final = 8
 """The size of a task in which a later stage generates text, whose cost is not measured."""
 SAMPLE_ROWS_MAX: Final = 16_384
@@ -80,7 +82,7 @@ class PassResult(NamedTuple):
     """The outcome of taking rows through all stages."""
 
     result: TaskResult
-    directed: Directed
+    direction: Direction
     largest_bytes: int  # of a model's output
 
 
@@ -184,9 +186,9 @@ class Stages:
                 inputs = await self._split_inputs(file, split)
                 total = inputs[0].rows
                 for rows in [total] if self._is_whole and total else probe.sizes(min(total, SAMPLE_ROWS_MAX)):
-                    result, directed, largest_bytes = await self._pass(file, inputs, range(rows))
-                    types = replace(types, outputs=directed.form)
-                    first_error = first_error or directed.first_error
+                    result, direction, largest_bytes = await self._pass(file, inputs, range(rows))
+                    types = replace(types, outputs=direction.form)
+                    first_error = first_error or direction.first_error
                     if result.done:
                         probe.record(rows, result.timing.sum_us, largest_bytes)
             except RowsInteract as error:
@@ -208,34 +210,43 @@ class Stages:
             self._pipeline, self._signatures, rows.start, rows.stop, file.options, file.split, self._state.is_plan
         )
         took_s, largest, last_step = 0.0, 0, -1
+        out = local(self._state.out_path)
         async with AsyncExitStack() as files, context.directors.take(self._lease.job) as director:
+
+            async def set_aside() -> str:
+                """Move the last output to a new path: a process keeps its inputs open by path."""
+                path = context.scratch.new_path()
+                files.push_async_callback(context.scratch.discard, path)
+                await context.disk.rename(self._state.out_path, path)
+                return local(path)
+
             while True:
-                # A process keeps its inputs open by their paths, so each needs a new one.
-                written, began_s = await files.enter_async_context(context.scratch.file()), clock()
-                directed = await director.direct(request, local(written), timeout_s=context.task_limit_s)
+                began_s = clock()
+                direction = await director.direct(request, out, timeout_s=context.task_limit_s)
                 took_s += clock() - began_s
-                if (call := directed.call) is None:
-                    await context.disk.rename(written, self._state.out_path)
+                if (call := direction.call) is None:
                     break
                 if not last_step < call.step < len(self._pipeline.steps):
                     raise ModelFailed(f"the director of application {self._pipeline.name} broke the protocol")
-                out, last_step = local(await files.enter_async_context(context.scratch.file())), call.step
+                last_step = call.step
                 if call.step < len(inputs):
-                    size, call_s = await self._call(call, inputs[call.step], rows, out)
+                    output, call_s = await self._call(call, inputs[call.step], rows, out)
                 else:
-                    source = StepInput(InputFile(local(written), call.kind, call.options, row_s=file.row_s), call.rows)
-                    size, call_s = await self._call(call, source, range(call.rows), out, rows.start)
+                    written = InputFile(await set_aside(), call.kind, call.options, row_s=file.row_s)
+                    output, call_s = await self._call(
+                        call, StepInput(written, call.rows), range(call.rows), out, rows.start
+                    )
                 took_s += call_s
-                largest = max(largest, size)
-                request = Continue(out)
+                largest = max(largest, output.size)
+                request = Continue("", output.content) if output.content else Continue(await set_aside())
         timing = timing_of([(round(took_s * 1e6 / len(rows)), len(rows))] if rows else [])
-        result = TaskResult(len(rows) - directed.errors, directed.errors, directed.size, timing)
-        return PassResult(result, directed, largest)
+        result = TaskResult(len(rows) - direction.errors, direction.errors, direction.size, timing)
+        return PassResult(result, direction, largest)
 
     async def _call(
         self, call: StepCall, source: StepInput, rows: range, out: str, offset: int = 0
-    ) -> tuple[int, float]:
-        """Run one model. Returns the bytes of its output, and the seconds that it took."""
+    ) -> tuple[TaskResult, float]:
+        """Run one model. Returns its result, and the seconds that it took."""
         file = replace(source.file, options=call.options)
         async with self._session(call.step, offset) as session:
             began_s = self._state.clock()
@@ -252,8 +263,8 @@ class Stages:
             if count.whole_rows and not self._is_whole:
                 raise RowsInteract
             request = replace(file.request(count, rows, out), only_timed=self._state.is_plan, skipped=call.skipped)
-            result = await session.run(request, file.row_s, offset)
-            return result.size, self._state.clock() - began_s
+            result = await session.run(replace(request, inline=STAGE_INLINE_BYTES), file.row_s, offset)
+            return result, self._state.clock() - began_s
 
     async def _count(self, session: ModelSession, step: int, file: InputFile) -> RowCount:
         count = await session.count(file, RULES, is_part=step >= len(self._pipeline.readers))

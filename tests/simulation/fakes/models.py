@@ -23,7 +23,7 @@ from idunno.ipc.control import (
     Continue,
     Count,
     Direct,
-    Directed,
+    Direction,
     FixOutputs,
     Inspect,
     Inspected,
@@ -112,7 +112,7 @@ class SimRunner:
         await self._take(0.05, timeout_s)
         return Sampled(Types(), int(self._cost.query_s * self._slowdown * 1e9), 80)
 
-    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Directed:
+    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Direction:
         raise AssertionError("these models are in no application")
 
     async def count(self, request: Count, *, timeout_s: float) -> RowCount:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 import struct
@@ -17,6 +18,7 @@ from idunno.gateway.applications.core import typed_outputs
 from idunno.gateway.applications.core.typed_outputs import StageBody
 from idunno.gateway.inference.core.packing import STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, Outputs, PackedRows, Tensor
+from idunno.models.envelopes import NON_STANDARD_BYTES_MAX
 
 READ_BYTES_MAX: Final = 100 * 1024
 """Larger bodies are not parsed for a statistic or a default: that would block other requests."""
@@ -81,6 +83,12 @@ def rows_of(body: Body) -> list[bytes] | None:
             return list(map(bytes, _decode_lines(body.content)))
         return list(map(bytes, _decode_list(body.content)))
     except _DECODE_ERRORS:
+        if len(body.content) > NON_STANDARD_BYTES_MAX:
+            return None
+    try:  # Python and pandas write NaN and Infinity, which JSON lacks
+        rows = list(map(json.loads, body.content.splitlines())) if body.kind == "jsonl" else json.loads(body.content)
+        return [json.dumps(row).encode() for row in rows] if isinstance(rows, list) else None
+    except (ValueError, RecursionError):
         return None
 
 

@@ -31,10 +31,12 @@ def as_input(outputs: Outputs, options: bytes) -> StageBody:
 
 
 def for_model(content: Body | PackedRows, route: ModelRoute | None) -> Body | PackedRows:
-    """The content as blocks, if it is a stage's, and its JSON would give the model other rows."""
-    if type(content) is StageBody and route is not None and route.is_typed and _needs_blocks(content, route.signature):
+    """What the model is sent: for a stage's outputs, blocks if JSON would give it other rows."""
+    if type(content) is not StageBody:
+        return content
+    if route is not None and route.is_typed and _needs_blocks(content, route.signature):
         return Body(results.MAGIC + content.outputs.as_blocks(), results.KIND, content.options)
-    return content
+    return Body(content.content, content.kind, content.options)
 
 
 def _needs_blocks(body: StageBody, signature: Signature | None) -> bool:

@@ -127,8 +127,7 @@ def test_single_numbers_go_on_as_one_row_each() -> None:
     gateway = Gateway("total", "double")
     gateway.begin([[1, 2], [3, 4]])
     gateway.work()
-    body = gateway.waiting[0].content
-    assert (body.content, body.kind) == (b"3\n7", "jsonl")
+    assert gateway.waiting[0].content == Body(b"3\n7", "jsonl")
 
 
 def test_arrays_and_lines_have_their_type_and_get_a_default_for_each_row() -> None:
