@@ -94,7 +94,7 @@ def _tasks_max(work_us: int, capacity: Capacity) -> int:
     if tasks >= TAIL_FACTOR * slots:
         return int(tasks)
     if capacity.has_backlog:
-        return int(TAIL_FACTOR * tasks)
+        return max(int(tasks), TAIL_FACTOR)
     # Each slot gets equally many, unless the leader would then take longer than the slots.
     rounds = round(TAIL_FACTOR * tasks / slots)
     return rounds * slots or min(slots, math.isqrt(work_us // LEADER_US))

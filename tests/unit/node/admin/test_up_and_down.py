@@ -464,3 +464,37 @@ def test_a_few_nodes_on_one_machine_keep_a_process_ready_for_their_next_model(
 ) -> None:
     up_and_down.up(tmp_path / "cluster", nodes, 7400)
     assert [load_config(node).warm_runner for node in sorted((tmp_path / "cluster").glob("n*"))] == [warm] * nodes
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("timeout_s", [380, 30])
+async def test_many_nodes_start_a_few_at_a_time_within_the_timeout(tmp_path, monkeypatch, timeout_s):
+    nodes = [tmp_path / f"n{number}" for number in range(1, 21)]
+    ids = {node.name: NodeId(f"{number:016x}") for number, node in enumerate(nodes, 1)}
+    for node in nodes:
+        node.mkdir()
+        write_identity(node, Identity(1, "ab" * 16, ids[node.name]))
+    clock, up_at, loading, told = asyncio.get_running_loop().time, {}, [], []
+
+    def starts():
+        for node in nodes:
+            up_at[node] = clock() + 10
+            loading.append(sum(at > clock() for at in up_at.values()))
+            yield node, Process()
+
+    async def look(node):
+        return looked(node.name, ids) if clock() >= up_at[node] else Unavailable("it is loading")
+
+    monkeypatch.setattr(readiness, "view_of", look)
+    monkeypatch.setattr(readiness, "usable_cores", lambda: 2)
+    monkeypatch.setattr(readiness, "to_terminal", told.append)
+    monkeypatch.setattr(readiness, "STALLED_S", 0.0)
+    began_s, ready = clock(), readiness.until_ready(nodes, {}, starts(), timeout_s)
+    if timeout_s == 30:
+        with pytest.raises(DeadlineExceeded, match="11 of 20"):
+            await ready
+    else:
+        assert len((await ready)[0]) == 20
+        assert clock() - began_s > readiness.READY_TIMEOUT_S
+    assert max(loading[readiness.FIRST_NODES :]) == 2
+    assert any("9 of 20" in line for line in told)
