@@ -152,7 +152,10 @@ def up(
     models: str | None,
 ) -> None:
     """Start a cluster on this machine, or those of its nodes that are not running, and wait until
-    it is ready."""
+    it is ready.
+
+    Up to 100 nodes start, a few at a time. The default --timeout is a minute for each ten nodes.
+    """
     from idunno.connectors.folder import cli as model_folder
     from idunno.node.admin import up_and_down
 

@@ -17,6 +17,8 @@ RESIZE_FACTOR: Final = 3
 """A task size that is off by a smaller factor is kept: a busy machine alone doubles task times."""
 BOUND_FACTOR: Final = 1.5
 """The same, where the cluster's size decides: tasks that are too short overload the leader."""
+GAIN_MIN: Final = 2
+"""A larger size is restored, or kept, if it has done this many times the rows per second."""
 FEW_QUERIES: Final = 4
 """No cut makes tasks smaller than this, or than the plan did. Smaller ones are tried this many
 times larger once, since their time may be nearly all fixed cost."""
@@ -46,6 +48,7 @@ class Resizer:
         self._cuts = self._count = 0
         self._recent: deque[FinishedTask] = deque(maxlen=RESULTS_KEPT)
         self._before_cut: FinishedTask | None = None
+        self._proven: FinishedTask | None = None  # a size that did far better than a smaller one
 
     @property
     def typical(self) -> FinishedTask:
@@ -61,7 +64,10 @@ class Resizer:
         self._count += 1
         self._recent.append(task)
         if self._count == RESULTS_MIN << cuts and self._before_cut is not None:
-            self._call_us = max(self._planned_call_us, _fixed_us(self._before_cut, self.typical))
+            small, large = sorted((self._before_cut, self.typical), key=lambda one: one.queries)
+            self._call_us = max(self._planned_call_us, _fixed_us(small, large))
+            is_faster = large.queries * small.took_us >= GAIN_MIN * small.queries * large.took_us
+            self._proven = large if is_faster else None
 
     def resize(self, size: int, queued: int, capacity: Capacity) -> Resize | None:
         """What to do with `queued` tasks of `size` rows that no worker has yet; None: keep them."""
@@ -72,6 +78,8 @@ class Resizer:
         all_busy = capacity._replace(workers=0)  # no worker can begin at once
         better = task_queries(queued * size, cost, all_busy, task.output_bytes // task.queries)
         better = max(better, self._queries_min)
+        if self._proven is not None and task.took_us < RESIZE_FACTOR * self._proven.took_us:
+            better = max(better, self._proven.queries)
         if better >= size * (BOUND_FACTOR if task.took_us < capacity.shortest_us else RESIZE_FACTOR):
             return Resize(queued, better)
         if self._is_worth_a_trial(size, queued, capacity):
@@ -94,9 +102,9 @@ class Resizer:
         return is_tiny and is_long_job and self._before_cut is None
 
 
-def _fixed_us(one: FinishedTask, other: FinishedTask) -> int:
+def _fixed_us(small: FinishedTask, large: FinishedTask) -> int:
     """The time of a task without rows, on the line through two tasks of different sizes."""
-    if one.queries == other.queries:
+    if small.queries == large.queries:
         return 0
-    intercept_us = (one.queries * other.took_us - other.queries * one.took_us) // (one.queries - other.queries)
-    return min(intercept_us, min(one, other, key=lambda task: task.queries).took_us)
+    row_us = max(0, large.took_us - small.took_us) / (large.queries - small.queries)
+    return round(small.took_us - small.queries * row_us)
