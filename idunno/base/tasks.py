@@ -1,11 +1,16 @@
-# Background tasks and threads that are kept, ended, and whose failure is never overlooked.
+# Background tasks, threads and child processes that are kept, ended, and whose failure is never
+# overlooked.
 from __future__ import annotations
 
 import asyncio
 import contextvars
 import logging
+import os
+import sys
 import threading
+from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Awaitable, Callable, Collection, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 
@@ -15,6 +20,9 @@ log = logging.getLogger("idunno.node")
 
 EARLY_S: Final = 0.002
 """How early a timer may fire: uvloop rounds to milliseconds."""
+
+RUN_MODULE: Final = (sys.executable, "-P", "-m")
+"""Begins the command that runs a module. -P: nothing is imported from the current directory."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -138,3 +146,17 @@ def stop_if_cancelled() -> None:
     """Raises Cancelled in the work of an `in_thread` whose caller was cancelled."""
     if (stop := _stop.get(None)) is not None and stop.is_set():
         raise Cancelled("the work was cancelled")
+
+
+async def start_process(*command: str | os.PathLike[str], **options: Any) -> Process:
+    """Start a child with pipes for its input and output, in a session of its own, so that Ctrl-C
+    reaches only its parent. `options` are asyncio's, and override that. Raises OSError."""
+    defaults: dict[str, Any] = {"stdin": PIPE, "stdout": PIPE, "stderr": DEVNULL, "start_new_session": True}
+    return await asyncio.create_subprocess_exec(*command, **defaults | options)
+
+
+def kill_process(process: Process) -> None:
+    """Kill the child, unless it has ended."""
+    if process.returncode is None:
+        with suppress(ProcessLookupError):  # it ended just now
+            process.kill()

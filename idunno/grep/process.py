@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, Protocol
+
+from idunno.base.tasks import RUN_MODULE, kill_process, start_process
 
 READ_BYTES: Final = 256 * 1024
 """The reader's buffer. The pipe is not read while twice as much waits; then the child waits too."""
@@ -47,9 +48,7 @@ class _Process:
         return await self._process.stdout.read(READ_BYTES)
 
     async def end(self) -> int:
-        if self._process.returncode is None:
-            with suppress(ProcessLookupError):  # it ended just now
-                self._process.kill()
+        kill_process(self._process)
         while await self.read():
             # Some versions of asyncio notice the end of a process only after its pipe was read to
             # the end.
@@ -59,15 +58,5 @@ class _Process:
 
 async def spawn_child() -> Child:
     """Start idunno/grep/child.py. Through the running loop (`loop.subprocess_exec`)."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-P",  # nothing is imported from the directory that the node happens to run in
-        "-m",
-        "idunno.grep.child",
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.DEVNULL,
-        limit=READ_BYTES,
-        start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
-    )
+    process = await start_process(*RUN_MODULE, "idunno.grep.child", limit=READ_BYTES)
     return _Process(process)

@@ -13,6 +13,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from idunno.base.tasks import kill_process, start_process
 from idunno.grep.files import COMPRESSED, open_files
 from idunno.grep.messages import NICENESS, Order, Query
 
@@ -46,7 +47,7 @@ async def count_lines(order: Order) -> int | None:
         if not files or any(name.endswith(COMPRESSED) for name, _ in files):
             return None
         descriptors = [handle.fileno() for _, handle in files]
-        process = await asyncio.create_subprocess_exec(
+        process = await start_process(
             "rg",
             *_OPTIONS,
             *(["-i"] if query.ignore_case else []),
@@ -54,11 +55,8 @@ async def count_lines(order: Order) -> int | None:
             *("-e", f"(?-u){query.pattern}"),  # classes and case know ASCII only, as in Python
             *(f"/dev/fd/{descriptor}" for descriptor in descriptors),
             stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
             env={"PATH": os.environ.get("PATH", os.defpath)},  # so it reads no file of settings
             pass_fds=descriptors,
-            start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
         )
     except OSError:  # it is not installed
         return None
@@ -70,7 +68,5 @@ async def count_lines(order: Order) -> int | None:
             os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
         counts, _ = await process.communicate()
     finally:
-        if process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
+        kill_process(process)
     return sum(map(int, counts.split())) if process.returncode in (0, 1) else None

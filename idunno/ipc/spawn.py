@@ -5,13 +5,13 @@ import asyncio
 import os
 import signal
 import socket
-import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
 import idunno
+from idunno.base.tasks import RUN_MODULE, start_process
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.start_slots import StartSlots
 
@@ -93,10 +93,8 @@ async def spawn_gateway(slots: StartSlots, control: socket.socket) -> Child:
 async def spawn(module: str, control: socket.socket, stdout: int = asyncio.subprocess.DEVNULL) -> _Process:
     """Start a process that runs `module`. Raises OSError."""
     try:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            "-P",  # nothing is imported from the directory that the node happens to run in
-            "-m",
+        process = await start_process(
+            *RUN_MODULE,
             module,
             str(os.getpid()),
             str(control.fileno()),
@@ -105,7 +103,6 @@ async def spawn(module: str, control: socket.socket, stdout: int = asyncio.subpr
             stdin=asyncio.subprocess.DEVNULL,
             stdout=stdout,
             stderr=asyncio.subprocess.PIPE,
-            start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
         )
     finally:
         control.close()

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Exhausted, InternalError, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from idunno.base.tasks import RUN_MODULE, kill_process, start_process
 from idunno.client.hub.messages import Failed, Fetched, Note, Progress, Report, Request
 from idunno.client.hub.sources import Source
 from idunno.models.kinds import FoundModel, assemble, kind
@@ -59,14 +60,13 @@ async def pin(source: Source, choices: Choices, stall_s: float, told: Callable[[
 async def _run(
     request: Request, stall_s: float, told: Callable[[str], None], progress: Callable[[int, int], None] | None
 ) -> Fetched:
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", "idunno.client.hub.process", msgspec.json.encode(request).decode()),
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
+    process = await start_process(
+        *RUN_MODULE,
+        "idunno.client.hub.process",
+        msgspec.json.encode(request).decode(),
         stderr=asyncio.subprocess.STDOUT,
         env={**os.environ, **VARIABLES, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
         limit=LINE_BYTES_MAX,
-        start_new_session=True,  # Ctrl-C reaches it only through this process
     )
     assert process.stdin is not None
     assert process.stdout is not None
@@ -96,7 +96,5 @@ async def _run(
             with suppress(TimeoutError):
                 await asyncio.wait_for(process.wait(), END_S)
         finally:
-            if process.returncode is None:
-                with suppress(ProcessLookupError):
-                    process.kill()
-                await process.wait()
+            kill_process(process)
+            await process.wait()

@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument, Unavailable, from_code
+from idunno.base.tasks import RUN_MODULE, kill_process, start_process
 from idunno.client.files.transfer import Progress
 from idunno.client.sources import databricks
 from idunno.client.sources.provenance import Resolved
@@ -79,13 +80,13 @@ async def _child_environment(uri: str) -> dict[str, str]:
 
 
 async def _ask(uri: str, folder: Path | None, stall_s: float, progress: Progress | None) -> Response:
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", "idunno.client.sources.mlflow_process", uri, folder or ""),
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
+    process = await start_process(
+        *RUN_MODULE,
+        "idunno.client.sources.mlflow_process",
+        uri,
+        folder or "",
         stderr=asyncio.subprocess.DEVNULL,  # its warnings quote URLs with their passwords
         env=await _child_environment(uri),
-        start_new_session=True,  # Ctrl-C reaches it only through this process
     )
     assert process.stdout is not None
     line = asyncio.ensure_future(process.stdout.readline())
@@ -101,8 +102,7 @@ async def _ask(uri: str, folder: Path | None, stall_s: float, progress: Progress
         raise Unavailable(f"MLflow has sent nothing of {uri} for {stall_s:g} s: check its server") from None
     finally:
         line.cancel()
-        with suppress(ProcessLookupError):
-            process.kill()
+        kill_process(process)
         await process.wait()
     if not line.result():
         raise Unavailable(f"MLflow's client has crashed while it read {uri}: try again")

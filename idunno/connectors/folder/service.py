@@ -8,13 +8,12 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.tasks import begin, end, until_beat_s
+from idunno.base.tasks import RUN_MODULE, begin, end, kill_process, start_process, until_beat_s
 from idunno.connectors.folder.api import SKIPPED
 from idunno.node.directory.config import CONFIG_FILE, load_config
 
@@ -45,21 +44,18 @@ async def follow_folder(directory: Path) -> None:
 
 async def _run(directory: Path, folder: str) -> None:
     while True:
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "idunno.connectors.folder.main"),
+        process = await start_process(
+            *RUN_MODULE,
+            "idunno.connectors.folder.main",
             *(directory / Path(folder).expanduser(), directory),  # noqa: ASYNC240 - it only reads $HOME
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-            start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
         )
         assert process.stdout is not None
         try:
             async for line in process.stdout:
                 _log(line)
         finally:
-            with suppress(ProcessLookupError):  # it has ended by itself
-                process.kill()
+            kill_process(process)
             await process.wait()
         log.error("folder of models is not watched", extra={"path": folder, "status": process.returncode})
         await asyncio.sleep(AGAIN_S)

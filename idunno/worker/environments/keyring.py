@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -17,10 +16,11 @@ from urllib.parse import quote, unquote, urlsplit
 
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
+from idunno.base.tasks import RUN_MODULE, start_process
 from idunno.worker.environments.pip_settings import PipSettings
 
 PROVIDER: Final = "PIP_KEYRING_PROVIDER"
-COMMANDS: Final = {"subprocess": ("keyring",), "import": (sys.executable, "-P", "-m", "keyring")}
+COMMANDS: Final = {"subprocess": ("keyring",), "import": (*RUN_MODULE, "keyring")}
 """By provider. With the default, `auto`, a pip that may not prompt asks no keyring either."""
 LOOKUP_S: Final = 30.0
 """A backend may fetch a token from its cloud, or wait for a prompt that nobody sees."""
@@ -49,13 +49,8 @@ async def _with_password(url: str, command: Sequence[str], variables: Mapping[st
 async def _output(command: Sequence[str], variables: Mapping[str, str]) -> bytes:
     """Empty if the command fails, as it does for an unknown service."""
     try:
-        process = await asyncio.create_subprocess_exec(
-            *command,
-            env={**variables, "PYTHONIOENCODING": "utf-8"},
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
-            start_new_session=True,
+        process = await start_process(
+            *command, env={**variables, "PYTHONIOENCODING": "utf-8"}, stdin=asyncio.subprocess.DEVNULL
         )
     except OSError as error:
         raise ModelFailed(

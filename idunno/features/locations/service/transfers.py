@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -20,7 +19,7 @@ from typing import Final
 
 from idunno.base.errors import Unavailable, from_code
 from idunno.base.os_errors import reason
-from idunno.base.tasks import Tasks, is_set_within
+from idunno.base.tasks import RUN_MODULE, Tasks, is_set_within, kill_process, start_process
 from idunno.features.locations.core import messages
 from idunno.features.locations.core.messages import PAGE_FILES, REQUESTS_MAX, Operation, Request, Response
 from idunno.ipc.spawn import ending
@@ -95,12 +94,12 @@ class _Helper:
         with far:
             reader, writer = await asyncio.open_unix_connection(sock=near)
             try:
-                process = await asyncio.create_subprocess_exec(
-                    *(sys.executable, "-P", "-m", "idunno.features.locations.main", directory),
+                process = await start_process(
+                    *RUN_MODULE,
+                    "idunno.features.locations.main",
+                    directory,
                     stdin=far.fileno(),
                     stdout=asyncio.subprocess.DEVNULL,
-                    stderr=asyncio.subprocess.DEVNULL,
-                    start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
                 )
             except BaseException:
                 writer.close()
@@ -113,8 +112,7 @@ class _Helper:
             self.is_usable = False
             tasks.cancel()
             writer.close()
-            with suppress(ProcessLookupError):  # it has ended by itself
-                process.kill()
+            kill_process(process)
             with suppress(TimeoutError):  # `ending` says so
                 await asyncio.wait_for(process.wait(), END_S)
         return ending(process.returncode)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import sys
-from asyncio.subprocess import DEVNULL, PIPE
 from typing import Final
 
 import msgspec
+
+from idunno.base.tasks import RUN_MODULE, kill_process, start_process
 
 DELIVER_S: Final = 20
 """Enough for a slow mail server, and less than a client waits for `notify test`."""
@@ -15,9 +15,8 @@ DELIVER_S: Final = 20
 
 async def deliver(url: str, message: object) -> str:
     """Returns the error, or ""."""
-    command = sys.executable, "-P", "-m", "idunno.features.notify.main"
     try:
-        child = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL)
+        child = await start_process(*RUN_MODULE, "idunno.features.notify.main", start_new_session=False)
     except OSError as error:
         return f"the sending process did not start: {error.strerror}"
     try:
@@ -26,6 +25,5 @@ async def deliver(url: str, message: object) -> str:
     except TimeoutError:
         return f"there was no response within {DELIVER_S} s"
     finally:
-        if child.returncode is None:
-            child.kill()
+        kill_process(child)
         await child.wait()

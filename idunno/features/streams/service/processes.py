@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Protocol
 
 import msgspec
 
+from idunno.base.tasks import RUN_MODULE, kill_process, start_process
 from idunno.connectors.registry import CONNECTORS
 from idunno.features.streams.api import Assignment, Progress
 from idunno.ipc.spawn import ending
@@ -61,15 +61,7 @@ class RealProcesses:
         return {one.name for one in set(CONNECTORS.values()) if one.is_broker and one.is_installed()}
 
     async def spawn(self) -> Process:
-        return RealProcess(
-            await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "idunno.features.streams.main", self._directory),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.DEVNULL,
-                start_new_session=True,  # Ctrl-C on a node in the foreground is for the node
-            )
-        )
+        return RealProcess(await start_process(*RUN_MODULE, "idunno.features.streams.main", self._directory))
 
 
 class RealProcess:
@@ -95,7 +87,6 @@ class RealProcess:
         self._input.close()
 
     async def kill(self) -> str:
-        with suppress(ProcessLookupError):  # it has ended by itself
-            self._process.kill()
+        kill_process(self._process)
         self.close()
         return ending(await self._process.wait())
