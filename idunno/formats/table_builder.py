@@ -1,4 +1,4 @@
-"""Builds the result tables of requests, jobs, datasets and predictors (docs/reference/jobs.md)."""
+"""Builds the result tables of requests, jobs, datasets and predictors."""
 
 from __future__ import annotations
 
