@@ -6,6 +6,7 @@ tasks     tasks of one query
 first     the first job of a new model, with its answers read
 large     a million rows of a stored input
 calls     a model that takes 30 ms a call, and one of which only the first rows are slow
+kinds     a model and a chain on one node, each on a stored input and on a dataset
 deaths    how long a job is slow after a worker or the scheduler was killed
 arrays    a convolutional net on one node, beside a pool of two processes
 photos    the same from JPEG files
@@ -19,9 +20,11 @@ from __future__ import annotations
 
 import contextlib
 import io
+import itertools
 import multiprocessing
 import os
 import signal
+import tempfile
 import time
 import zipfile
 from collections.abc import Callable, Iterator
@@ -66,7 +69,7 @@ def timed(directory: Path, count: int, what: str) -> Iterator[None]:
     before_s, start = cpu_s(directory), time.monotonic()
     yield
     passed_s, used_s = time.monotonic() - start, cpu_s(directory) - before_s
-    print(f"{what}: {passed_s:.2f} s, {count / passed_s:,.0f}/s, {used_s / count * 1e6:,.1f} us of CPU time each")
+    print(f"{what}: {passed_s:.2f} s, {count / passed_s:,.0f}/s, {used_s / count * 1e6:,.2f} us of CPU time each")
 
 
 def tasks(port: int) -> None:
@@ -114,6 +117,21 @@ def calls(port: int) -> None:
                 info = (job := cluster.infer(name, rows)).wait()
             assert [row["output"] for row in job.results()] == list(range(CALL_ROWS))
             print(f"    in {info.tasks.success} tasks")
+
+
+def kinds(port: int) -> None:
+    with cluster_of(1, port) as (cluster, directory), tempfile.TemporaryDirectory() as folder:
+        table, model = Path(folder, "rows.csv"), Path(folder, "half.py")
+        np.savetxt(table, np.arange(2 * LARGE_ROWS).reshape(-1, 2), "%d", ",", header="x,z", comments="")
+        model.write_text("import numpy as np\ndef predict(batch: np.ndarray):\n    return batch / 2\n")
+        cluster.put(table, "in/rows.csv")
+        cluster.deploy("half", model)
+        cluster.set_application("chain", ["half", "half"])
+        for name, turn in itertools.product(("half", "chain"), range(3)):
+            with timed(directory, LARGE_ROWS, f"{name}, stored"):
+                assert cluster.infer(name, "sdfs:in/rows.csv").wait().done == LARGE_ROWS
+            with timed(directory, LARGE_ROWS, f"{name}, dataset"):
+                assert cluster.infer(name, "sdfs:in/", output=f"sdfs:{name}{turn}/").wait().done == LARGE_ROWS
 
 
 def progress(cluster: idunno.Cluster, job: idunno.Job, seconds: float) -> tuple[list[float], list[int]]:
@@ -225,4 +243,4 @@ def photos(port: int) -> None:
 
 
 if __name__ == "__main__":
-    run(__doc__, [tasks, first, large, calls, deaths, arrays, photos])
+    run(__doc__, [tasks, first, large, calls, kinds, deaths, arrays, photos])
