@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.compat import LAST_UNNUMBERED, release_of
-from idunno.base.errors import IdunnoError, Incompatible
+from idunno.base.compat import LAST_UNNUMBERED, batch_rejection_in, release_of, with_bad_row
+from idunno.base.errors import IdunnoError, Incompatible, TooLarge
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.connection.session import Session
 from idunno.coordinator.api import OWNED, STATUS, UPGRADE_CHECK, ByUser, Member, Owned, Status, Upgrade, UpgradeResponse
@@ -82,6 +82,14 @@ async def check_undeploy(client: Base, model: str) -> None:
 def unsettled_in(why: str) -> list[str]:
     """What keeps a cluster from being settled. A node before 0.5.0 tells it only in words."""
     return [one for one in why.split("; ") if one and one != "there is only one voter"]
+
+
+def predictor_error(error: IdunnoError, *, wants_search: bool) -> IdunnoError:
+    """The error of a predictor's request, with its row. A process of 0.4.0 names only the first bad
+    row, and searches only small requests if all rows seem bad."""
+    error = with_bad_row(error)
+    is_unsearched = wants_search and not error.bad_row and batch_rejection_in(str(error))
+    return TooLarge(str(error)) if is_unsearched else error
 
 
 def may_be_tracked(stored: StoredModel) -> bool:

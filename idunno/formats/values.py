@@ -3,7 +3,8 @@ numpy."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -74,16 +75,17 @@ def take(values: Values, rows: slice | npt.NDArray[Any]) -> Values:
     return values[rows]
 
 
-def concatenate(parts: Sequence[Any]) -> Values:
-    """The rows of several Values. Columns stay arrays where all have one type and shape."""
+def concatenate(parts: Sequence[Any], rows_of: Callable[[Any], list[Any]] | None = None) -> Any:
+    """The rows of several Values. Columns stay arrays where all have one type and shape, and else
+    `rows_of` makes a list of each: by default, a typed one."""
     parts = [part for part in parts if count_of(part)]
     if len(parts) < 2:
         return parts[0] if parts else []
     first = parts[0]
     if all(isinstance(part, dict) for part in parts) and len(set(map(tuple, parts))) == 1:
-        return {key: concatenate([part[key] for part in parts]) for key in first}
+        return {key: concatenate([part[key] for part in parts], rows_of) for key in first}
     if all(hasattr(part, "dtype") and (part.dtype, part.shape[1:]) == (first.dtype, first.shape[1:]) for part in parts):
         import numpy as np
 
         return np.concatenate(parts)
-    return list(chain.from_iterable(as_list(part, typed=True) for part in parts))
+    return list(chain.from_iterable(map(rows_of or partial(as_list, typed=True), parts)))

@@ -57,6 +57,8 @@ class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
     left_s: float
     apart: bool = False
     options: bytes = b""
+    row_errors: bool = False
+    """The only request wants an error for each bad row. Earlier releases ignore that."""
 
 
 class RowsWithOptions(RowsRequest, frozen=True, gc=False, tag="rows-with-options"):
@@ -176,6 +178,9 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """With `died`: the id of the last WebStep that the app was given."""
     blocks: dict[int, Annotated[int, msgspec.Meta(ge=1)]] = {}
     """By request: the bytes of its outputs as a block. These follow the lines, in this order."""
+    errors_size: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """The data ends with so many bytes of row errors: a JSON object by position. `rows` and the
+    outputs leave those rows out."""
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | WebStep | RowsWithOptions | BodiesWithOptions

@@ -15,7 +15,7 @@ from typing import Final
 from idunno.base.errors import IdunnoError
 from idunno.features.secrets.runner import set_variables
 from idunno.local.in_process import InProcess
-from idunno.local.messages import Failed, Load, Loaded, Ran, Run, Working, receive, send
+from idunno.local.messages import Failed, Load, Loaded, Run, Working, receive, send
 from idunno.models.kinds import WITHOUT_CODE
 
 REPORT_S: Final = 0.1
@@ -64,10 +64,9 @@ class _Server:
                 else:
                     assert isinstance(message, Run)
                     assert model is not None
-                    prediction, data = model.run(data, message.kind, message.chosen, message.tensors)
-                    send(self._connection, Ran(prediction), data)
+                    send(self._connection, model.run(data, message))
             except IdunnoError as error:
-                send(self._connection, Failed(error.code, str(error).encode(errors="replace").decode()))
+                send(self._connection, Failed(error.code, str(error).encode(errors="replace").decode(), error.bad_row))
 
     def _report(self, now_s: float) -> None:
         if now_s >= self._reported_s + REPORT_S:

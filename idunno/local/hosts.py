@@ -17,10 +17,11 @@ from idunno.base.errors import InvalidArgument, ModelFailed, TooLarge
 from idunno.client.engines.trust import PinnedModel
 from idunno.local import cache, packages
 from idunno.local.folders import ModelFolder
+from idunno.local.messages import Run
 from idunno.local.placement import Placed, place
 from idunno.models.kinds import FoundModel, upstream
+from idunno.models.results import Block
 from idunno.models.signature import COMPILED, Signature
-from idunno.scheduler.api.calls import Prediction
 
 KEPT: Final = 16
 """An engine unpickles its function for each task, so this many models outlive their predictors."""
@@ -61,13 +62,15 @@ class Host:
     def threads(self) -> int:
         return self._model.threads
 
-    def run(self, content: bytes, kind: str, chosen: bytes, tensors: bool) -> tuple[Prediction, bytes]:
+    def run(self, content: bytes, kind: str, chosen: bytes, row_errors: bool) -> tuple[Block, str]:
+        """The results for the rows of a file, and a note. A fork first loads the model again."""
         if self._pid != os.getpid():
             with _loading:
                 if self._pid != os.getpid():
                     self._inherited.append(self._model)  # freeing it might wait for the parent's threads
                     self._model, self._pid = self._load(self.signature), os.getpid()
-        return self._model.run(content, kind, chosen, tensors)
+        found = self._model.run(content, Run(kind, chosen, row_errors))
+        return Block(0, found.count, found.outputs, found.errors), found.note
 
     def contents(self) -> dict[str, bytes]:
         """The model's files by name. Raises TooLarge."""

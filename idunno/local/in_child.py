@@ -19,11 +19,10 @@ from typing import IO, Final
 
 from idunno.base.errors import DeadlineExceeded, ModelFailed, Unavailable, from_code
 from idunno.ipc.spawn import THREAD_VARIABLES, VARIABLES, ending
-from idunno.local.messages import Failed, Load, Loaded, Message, Ran, Run, Working, receive, send
+from idunno.local.messages import Failed, Load, Loaded, Message, Run, RunResult, Working, receive, send
 from idunno.models import model_toml
 from idunno.models.signature import Signature
 from idunno.models.timeouts import how_to_raise
-from idunno.scheduler.api.calls import Prediction
 
 EXIT_S: Final = 5.0
 """For a process that has closed its connection, or was killed."""
@@ -44,19 +43,19 @@ class InChild:
         self._child, loaded = self._start(signature)
         self.signature, self.execution = loaded.signature, loaded.execution
 
-    def run(self, content: bytes, kind: str, chosen: bytes, tensors: bool) -> tuple[Prediction, bytes]:
+    def run(self, content: bytes, request: Run) -> RunResult:
         """As `InProcess.run`. Also raises DeadlineExceeded, and Unavailable if the child dies."""
         with self._turn:
             if not self._child.is_alive():
                 self._child, _ = self._start(self.signature)
-            ran, data = self._child.call(Run(kind, chosen, tensors), content, self._timeouts.call_s, "timeout")
-        assert isinstance(ran, Ran)
-        return ran.prediction, data
+            scored = self._child.call(request, content, self._timeouts.call_s, "timeout")
+        assert isinstance(scored, RunResult)
+        return scored
 
     def _start(self, signature: Signature | None) -> tuple[_Child, Loaded]:
         child, load = _Child(self._threads), Load(self._kind, str(self._folder), self._threads, signature)
         try:
-            loaded, _ = child.call(load, b"", self._timeouts.load_s, "load_timeout")
+            loaded = child.call(load, b"", self._timeouts.load_s, "load_timeout")
         except BaseException as error:
             child.end()
             if isinstance(error, Unavailable):
@@ -91,14 +90,14 @@ class _Child:
     def is_alive(self) -> bool:
         return self.end.alive and self._process.poll() is None
 
-    def call(self, request: Message, data: bytes, timeout_s: float, setting: str) -> tuple[Message, bytes]:
-        """`setting`: the timeout's key in model.toml."""
+    def call(self, request: Message, data: bytes, timeout_s: float, setting: str) -> Message:
+        """The child's response. `setting`: the timeout's key in model.toml."""
         try:
             self._connection.settimeout(timeout_s)
             send(self._connection, request, data)
             response: Message = Working()
             while isinstance(response, Working):
-                response, data = receive(self._connection)
+                response, _ = receive(self._connection)
         except TimeoutError:
             self.end()
             raise DeadlineExceeded(f"the model took more than {timeout_s:g} s: {how_to_raise(setting)}") from None
@@ -111,8 +110,10 @@ class _Child:
             self.end()
             raise
         if isinstance(response, Failed):
-            raise from_code(response.code, response.text)
-        return response, data
+            error = from_code(response.code, response.text)
+            error.bad_row = response.bad_row
+            raise error
+        return response
 
 
 def _end(parent: int, process: subprocess.Popen[bytes], connection: socket.socket, lifeline: IO[bytes]) -> None:

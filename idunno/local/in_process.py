@@ -1,11 +1,9 @@
-"""A model in this process, which serves requests with the runner's own code."""
+"""A model in this process, which reads and runs rows with the runner's own code."""
 
 from __future__ import annotations
 
-import math
 import sys
 import threading
-import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
@@ -14,14 +12,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import from_code
-from idunno.ipc.inference import BodyRequest, Output
+from idunno.local.messages import Run, RunResult
+from idunno.models import options
 from idunno.models.batching import Reason
-from idunno.models.signature import JSON, TEXT, Signature
+from idunno.models.signature import Signature
 from idunno.runner.adapters.predictor import PredictorModel
+from idunno.runner.encoders.blocks import output_columns
 from idunno.runner.load import load_model
 from idunno.runner.requests import BatchRunner
-from idunno.scheduler.api.calls import OutputTensor, Prediction
 
 REENTRANT: Final = frozenset(("lightgbm", "catboost", "onnx"))
 """Threads may call these at once. So they may a compiled model, whose classes are all known."""
@@ -52,28 +50,18 @@ class InProcess:
         self._new_runner = partial(BatchRunner, lambda: model, heartbeat, rows_max=sys.maxsize)
         self._idle: list[BatchRunner] = []  # as many as there have been calls at once
 
-    def run(self, content: bytes, kind: str, chosen: bytes, tensors: bool) -> tuple[Prediction, bytes]:
-        """The response that a node would send. Raises the error that it would."""
-        request = BodyRequest(0, kind, [len(content)], tensors, math.inf, options=chosen)
+    def run(self, content: bytes, request: Run) -> RunResult:
+        """The results for the rows of a file. Raises InvalidArgument, ModelFailed, TooLarge."""
+        chosen = options.decode(request.chosen)
         with self._turn:
             try:
                 runner = self._idle.pop()
             except IndexError:
                 runner = self._new_runner()
-            response, parts = runner.run(request, memoryview(content), time.monotonic())
-            self._idle.append(runner)
-        for refusal in response.refused:
-            raise from_code(refusal.code, refusal.text)
-        rows, heads = response.rows[0], list[OutputTensor]()
-        if response.outputs:
-            parts = [_as_sent(output, bytes(part)) for output, part in zip(response.outputs, parts, strict=True)]
-            for output, part in zip(response.outputs, parts, strict=True):
-                heads.append(OutputTensor(output.name, output.type, (rows, *output.shape), len(part)))
-        return Prediction("", 0, rows, response.notes.get(0, ""), tensors=heads), b"".join(parts)
-
-
-def _as_sent(output: Output, data: bytes) -> bytes:
-    """The runner writes a JSON list for each row. Without their brackets they are one list."""
-    if output.type not in (TEXT, JSON):
-        return data
-    return b"[%b]" % b",".join(filter(None, [line[1:-1] for line in data.split(b"\n")]))
+            try:
+                results, note = runner.results(content, request.kind, chosen, row_errors=request.row_errors)
+            finally:
+                self._idle.append(runner)
+        errors = {row: one.error for row, one in results.errors.items()}
+        count = len(errors) + max(map(len, results.columns.values()), default=0)
+        return RunResult(count, output_columns(results.columns), errors, note)

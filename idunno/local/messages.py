@@ -8,8 +8,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from idunno.models.results import OutputColumn
 from idunno.models.signature import Signature
-from idunno.scheduler.api.calls import Prediction
 
 _SIZES: Final = struct.Struct("<QQ")
 
@@ -27,13 +27,20 @@ class Loaded(msgspec.Struct, frozen=True, tag=True):
 
 
 class Run(msgspec.Struct, frozen=True, tag=True):
+    """The order to score a file, which is the message's data."""
+
     kind: str
     chosen: bytes
-    tensors: bool
+    row_errors: bool
 
 
-class Ran(msgspec.Struct, frozen=True, tag=True):
-    prediction: Prediction
+class RunResult(msgspec.Struct, frozen=True, tag=True):
+    """The results of a Run: those of a Block, but for any number of rows."""
+
+    count: int
+    outputs: list[OutputColumn]
+    errors: dict[int, str]
+    note: str
 
 
 class Working(msgspec.Struct, frozen=True, tag=True):
@@ -43,9 +50,10 @@ class Working(msgspec.Struct, frozen=True, tag=True):
 class Failed(msgspec.Struct, frozen=True, tag=True):
     code: str
     text: str
+    bad_row: tuple[int, str] | None
 
 
-Message: TypeAlias = Load | Loaded | Run | Ran | Working | Failed
+Message: TypeAlias = Load | Loaded | Run | RunResult | Working | Failed
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 
 

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import DiskFailed, IdunnoError, InternalError, InvalidArgument, TooLarge, Unavailable, from_code
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import Budget
+from idunno.inputs.common.rows import Bad, Budget
 from idunno.inputs.formats import open_bytes
 from idunno.inputs.tensors.feeds import Group, feeds
-from idunno.ipc.inference import ROWS_MAX, BodyRequest
+from idunno.ipc.inference import ROWS_MAX
 from idunno.models import envelopes
 from idunno.models.batching import BatchPolicy
 from idunno.models.options import Options
@@ -46,10 +46,11 @@ class BodyReader:
         self._records: RecordReader | None = None
 
     def read(
-        self, message: BodyRequest, data: memoryview, model: Model, context: CallContext, chosen: Options
+        self, kind: str, sizes: Sequence[int], data: memoryview, model: Model, context: CallContext, chosen: Options
     ) -> Batch:
-        signature, kind = context.signature, message.kind
-        bodies = [data[first:last] for first, last in pairwise(accumulate(message.sizes, initial=0))]
+        """The rows of the bodies in `data`, which have these sizes."""
+        signature = context.signature
+        bodies = [data[first:last] for first, last in pairwise(accumulate(sizes, initial=0))]
         if self._records is None or self._records.signature is not signature:
             self._records = RecordReader(signature, partial(open_bytes, kind="json", signature=signature))
         reader = None if chosen.column or signature.parameters else self._records  # a key may be a parameter
@@ -69,13 +70,14 @@ class BodyReader:
                     if reader and (frame := reader.frame(body, kind)):
                         groups, note = [frame[0]], _note(frame[1], model.note([frame[0]], context))
                     else:
-                        groups, note = parse_body(body, kind, model, context, chosen, self._rows_max)
+                        groups, errors, note = parse_body(body, kind, model, context, chosen, self._rows_max)
+                        batch.row_errors.update(errors)
                     batch.notes.update({request: note} if note else {})
                 except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
                     groups, batch.errors[request] = [], _client_error(error)
             first = sum(batch.rows)
             parsed.append([(group, _shifted(group.indices, first)) for group in groups])
-            batch.rows.append(sum(len(group.indices) for group in groups))
+            batch.rows.append(sum(len(group.indices) for group in groups) + len(batch.row_errors))
         batch.groups.extend(merging.merge(parsed, context.policy))
         return batch
 
@@ -111,8 +113,9 @@ def _note(of_reader: str, of_model: str) -> str:
 
 def parse_body(
     content: memoryview, kind: str, model: Model, context: CallContext, chosen: Options, rows_max: int = ROWS_MAX
-) -> tuple[list[Group], str]:
-    """The rows, and a warning for the client. Raises IdunnoError, OSError."""
+) -> tuple[list[Group], dict[int, Bad], str]:
+    """The rows, the errors of those that cannot be read, and a warning for the client. Raises
+    IdunnoError, OSError."""
     signature = context.signature
     if signature.parameters:
         envelopes.check_none_left(bytes(content), signature, context.params)
@@ -121,16 +124,19 @@ def parse_body(
         if count > rows_max:
             raise TooLarge(f"the request has {count} rows; the limit is {rows_max}: {SIZE_HINT}")
         groups: list[Group] = []
+        errors: dict[int, Bad] = {}
         budget, rows, warning = Budget(BYTES_MAX), 0, ""
         while rows < count:
             chunk = source.read(rows, count, budget)
             found, bad = feeds(chunk, signature)
             for index, error in sorted(bad.items()):
-                raise InvalidArgument(row_error(error.error, rows + index, count))
+                if not context.row_errors:
+                    raise row_error(InvalidArgument, one_line(error.error, characters_max=1000), rows + index, count)
+                errors[rows + index] = Bad(one_line(error.error))
             groups += [Group(_shifted(group.indices, rows), group.rows, group.shared) for group in found]
             warning = warning or model.note(found, context)
             rows += len(chunk.ids)
-        return groups, _note(source.note, warning)
+        return groups, errors, _note(source.note, warning)
 
 
 def _shifted(indices: Sequence[int], by: int) -> Sequence[int]:
@@ -145,7 +151,7 @@ def _client_error(error: Exception) -> IdunnoError:
     if isinstance(error, Unavailable):  # a reader is not installed: a client would retry in vain
         return InvalidArgument(str(error))
     if isinstance(error, IdunnoError):
-        return from_code(error.code, str(error))
+        return error.of_row(*error.bad_row) if error.bad_row else from_code(error.code, str(error))
     if isinstance(error, OSError):
         return DiskFailed(f"the request cannot be read: {error.strerror}")
     if isinstance(error, MemoryError):

@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument
+from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed
 from idunno.base.text import join_notes, one_line
 from idunno.ipc.calls import Poll, Progress, decode_opening, decode_poll
 from idunno.ipc.inference import BatchResponse, BodyRequest, CallLoad, Refusal, StreamRequest
@@ -74,7 +74,7 @@ class CallServer(Calls):
             self._report_slots = model.inner.slots
         else:
             context = _context(model, chosen)
-            batch = self._bodies.read(request, data, model, context, chosen)
+            batch = self._bodies.read(request.kind, request.sizes, data, model, context, chosen)
             if batch.errors:
                 raise batch.errors[0]
             if reason := _why_no_stream(model.signature, batch.rows[0]):
@@ -167,13 +167,13 @@ def _handler(model: BatchedModel, chosen: options.Options) -> Handler:
 def _predict_in_steps(model: BatchedModel, chosen: options.Options, call: Call) -> Steps:
     """`call` has the body of an ordinary request as its file."""
     declared, step, context = model.signature.parameters, call.body.get("step"), _context(model, chosen)
-    groups, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, context, chosen)
+    groups, _, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, context, chosen)
     note = "; ".join(filter(None, (note, parameters.ignored_note((one.name for one in declared), chosen.offered))))
     rows = stepwise.Rows(model, groups, context)
     count = len(rows.rows)
 
     def fail(row: int, error: IdunnoError) -> NoReturn:
-        raise ApiError(row_error(str(error), row, count), status_of(error)) from error
+        raise ApiError(str(row_error(ModelFailed, str(error), row, count)), status_of(error)) from error
 
     if step is not None and model.signature.streams and count == 1:
         try:

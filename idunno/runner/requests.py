@@ -39,14 +39,16 @@ from idunno.models.batching import BatchPolicy, Mode
 from idunno.runner import invocations
 from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.batching.joining import Part, join
 from idunno.runner.batching.missing_values import missing_mask
 from idunno.runner.batching.request_batch import SIZE_HINT, Batch
 from idunno.runner.bodies import BodyReader
 from idunno.runner.compat import CompatCallServer
-from idunno.runner.encoders.json import JsonEncoder
+from idunno.runner.encoders.json import RESPONSE_BYTES_MAX, JsonEncoder
 from idunno.runner.encoders.stages import StageEncoder
 from idunno.runner.encoders.tensors import TensorEncoder
-from idunno.runner.interface.model import CallContext, Expired, Observer, Resized, Unit
+from idunno.runner.interface.model import CallContext, Expired, Observer, Resized, Results, Unit
+from idunno.runner.interface.outputs import Columns
 from idunno.runner.jobs.time_slicer import CHUNK_S
 from idunno.runner.packed_rows import PackedRowReader
 
@@ -58,6 +60,8 @@ PASSES_NEEDED: Final = 8
 counts once for each second."""
 
 Encoded = tuple[list[Output], list[bytes]]
+AddOutputs = Callable[[Sequence[int], Columns], None]
+"""Takes the positions of some rows, and their outputs."""
 
 
 class RequestHandler:
@@ -128,46 +132,66 @@ class BatchRunner:
         self._explained_size = ChunkSize()  # rows with contributions take much longer
 
     def run(self, message: BatchRequest, data: memoryview, began_s: float) -> tuple[BatchResponse, Sequence[Bytes]]:
+        """The response to a gateway's batch, and its data."""
         model = self._model()
-        signature, policy = model.signature, self._verdicts.policy(model.policy)
+        row_errors = isinstance(message, BodyRequest) and message.row_errors and len(message.sizes) == 1
         try:
             chosen = options.decode(message.options)
-            params, contributions = parameters.of_request(signature, chosen)
+            run = self._begin(model, chosen, began_s + message.left_s, tensors=message.tensors, row_errors=row_errors)
         except InvalidArgument as error:
             count = len(message.rows if isinstance(message, RowsRequest) else message.sizes)
             return Batch([0] * count, [], dict.fromkeys(range(count), error)).response(message.id, began_s), ()
-        deadline_s, top_k = began_s + message.left_s, not message.tensors
-        context = CallContext(
-            signature,
-            policy,
-            params,
-            Unit.REQUEST,
-            top_k,
-            deadline_s,
-            self._heartbeat,
-            self._observer,
-            contributions=contributions,
-            typed=chosen.typed and not message.tensors,
-        )
+        signature, context = model.signature, run.context
         if isinstance(message, RowsRequest):
             batch = self._packed_rows.read(message, data, context)
         elif chosen.invocation:
             return invocations.serve(message, data, model, context, chosen)
         else:
-            batch = self._bodies.read(message, data, model, context, chosen)
-        run = _BatchRun(
-            model, context, self._explained_size if contributions else self._chunk_size, tensors=message.tensors
-        )
+            batch = self._bodies.read(message.kind, message.sizes, data, model, context, chosen)
         outputs, parts = run.outputs(batch)
         parts += batch.blocks.values()
-        if run.context.policy is not policy:
-            self._verdicts.add(model.policy, run.context.policy, time.monotonic() - began_s)
+        self._verdicts.add(model.policy, run.context.policy, began_s)
         if chosen.offered and len(batch.errors) < len(batch.rows):
             note = parameters.ignored_note((one.name for one in signature.parameters), chosen.offered)
             for request in range(len(batch.rows)):
                 batch.add_note(request, note)
-        per_request = len(signature.outputs) + contributions * len(parameters.CONTRIBUTION_OUTPUTS)
-        return batch.response(message.id, began_s, outputs, apart=len(outputs) > per_request), parts
+        per_request = len(signature.outputs) + context.contributions * len(parameters.CONTRIBUTION_OUTPUTS)
+        response = batch.response(message.id, began_s, outputs, apart=len(outputs) > per_request)
+        if not batch.row_errors or batch.errors:
+            return response, parts
+        errors = msgspec.json.encode({row: one.error for row, one in batch.row_errors.items()})
+        return msgspec.structs.replace(response, errors_size=len(errors)), [*parts, errors]
+
+    def results(self, content: bytes, kind: str, chosen: options.Options, *, row_errors: bool) -> tuple[Results, str]:
+        """The results of a file for a caller without a gateway, and a note. Raises IdunnoError."""
+        model, began_s = self._model(), time.monotonic()
+        run = self._begin(model, chosen, math.inf, tensors=False, row_errors=row_errors)
+        batch = self._bodies.read(kind, [len(content)], memoryview(content), model, run.context, chosen)
+        results = run.results(batch)
+        self._verdicts.add(model.policy, run.context.policy, began_s)
+        if batch.errors:
+            raise batch.errors[0]
+        return results, batch.notes.get(0, "")
+
+    def _begin(
+        self, model: BatchedModel, chosen: options.Options, deadline_s: float, *, tensors: bool, row_errors: bool
+    ) -> _BatchRun:
+        """A run with the caller's parameters. Raises InvalidArgument."""
+        params, contributions = parameters.of_request(model.signature, chosen)
+        context = CallContext(
+            model.signature,
+            self._verdicts.policy(model.policy),
+            params,
+            Unit.REQUEST,
+            not tensors,
+            deadline_s,
+            self._heartbeat,
+            self._observer,
+            contributions=contributions,
+            typed=chosen.typed and not tensors,
+            row_errors=row_errors,
+        )
+        return _BatchRun(model, context, self._explained_size if contributions else self._chunk_size, tensors=tensors)
 
 
 def answer_example(model: BatchedModel, request: Answer) -> Answered:
@@ -190,13 +214,15 @@ class RequestVerdicts:
     def policy(self, stored: BatchPolicy) -> BatchPolicy:
         return self._kept[1] if self._kept and self._kept[0] is stored else stored
 
-    def add(self, stored: BatchPolicy, found: BatchPolicy, took_s: float) -> None:
+    def add(self, stored: BatchPolicy, found: BatchPolicy, began_s: float) -> None:
         """A request's few rows may pass by chance, so a pass is kept only after PASSES_NEEDED."""
+        if found is self.policy(stored):
+            return
         if stored.whole and not found.whole:  # it must not change how other callers' tables are run
             self._passes, self._kept = -math.inf, None
             return
         has_passed = found.whole or found.mode is Mode.TOGETHER
-        self._passes += max(1.0, took_s) if has_passed else 0
+        self._passes += max(1.0, time.monotonic() - began_s) if has_passed else 0
         if not has_passed or self._passes >= PASSES_NEEDED:
             self._kept = stored, found
 
@@ -209,7 +235,42 @@ class _BatchRun:
 
     def outputs(self, batch: Batch) -> Encoded:
         """Those of the requests without an error. It adds errors and notes to the batch."""
+        if self.context.row_errors:
+            return self._good_rows(batch)
         return self._each_request(batch) if self.context.policy.whole else self._all_requests(batch)
+
+    def results(self, batch: Batch) -> Results:
+        """The results of a batch of one request, unless that gets an error. Raises Expired."""
+        parts: list[Part] = []
+        try:
+            self._run_all(batch, lambda positions, columns: parts.append((positions, Results(columns))))
+        except Resized as resized:
+            batch.rows[0], batch.notes[0] = resized.count + len(batch.row_errors), str(resized)
+            return Results(resized.columns, batch.row_errors)
+        return join(parts, errors=batch.row_errors)
+
+    def _good_rows(self, batch: Batch) -> Encoded:
+        """The outputs of the good rows of one request, which from then on counts only those."""
+        if batch.rows[0] > 1:  # the search for bad rows may be long, and the caller must learn that in time
+            halfway_s = (time.monotonic() + self.context.deadline_s) / 2
+            self.context = msgspec.structs.replace(self.context, deadline_s=halfway_s)
+        try:
+            results = self.results(batch)
+            batch.rows[0] -= len(results.errors)
+            if batch.rows[0] and not batch.errors:
+                encoder = self._encoder(batch)
+                encoder.add(range(batch.rows[0]), results.columns)
+                outputs, parts = encoder.finish()
+                if not batch.errors and sum(map(len, parts)) <= RESPONSE_BYTES_MAX:
+                    return outputs, parts
+                # The encoder's error would count only the good rows. Smaller requests find the row.
+                batch.errors[0] = TooLarge("the outputs are too large for a response, or cannot be written as JSON")
+        except Expired as error:
+            is_divisible = batch.rows[0] > 1
+            batch.fail_all(TooLarge(f"{error}: {SIZE_HINT}") if is_divisible else DeadlineExceeded(str(error)))
+        except ModelFailed as error:
+            batch.fail_all(ModelFailed(str(error)))
+        return [], []
 
     def _each_request(self, batch: Batch) -> Encoded:
         """Each is a batch of its own, since it may get any number of outputs."""
@@ -229,15 +290,15 @@ class _BatchRun:
                 batch.blocks.update((request, block) for block in alone.blocks.values())
         return outputs, parts
 
-    def _all_requests(self, batch: Batch) -> Encoded:
+    def _encoder(self, batch: Batch) -> JsonEncoder | TensorEncoder:
         added = parameters.CONTRIBUTION_OUTPUTS if self.context.contributions else ()
         of_values = StageEncoder if self.context.typed else JsonEncoder
-        encoder = TensorEncoder(batch, self.context.signature.outputs, added) if self._tensors else of_values(batch)
+        return TensorEncoder(batch, self.context.signature.outputs, added) if self._tensors else of_values(batch)
+
+    def _all_requests(self, batch: Batch) -> Encoded:
+        encoder = self._encoder(batch)
         try:
-            for rows, positions in self._chunks(batch):
-                self._run(rows, positions, batch, encoder)
-            if not self.context.policy.merged and not self.context.policy.whole:
-                _warn_unbatched(batch, self.context.policy)
+            self._run_all(batch, encoder.add)
             return encoder.finish()
         except (DeadlineExceeded, ModelFailed) as error:  # the latest deadline has passed, or no row is to blame
             batch.fail_all(from_code(error.code, str(error)))
@@ -248,7 +309,14 @@ class _BatchRun:
             batch.fail_all(TooLarge(f"{resized}, which is more than a response can have: {SIZE_HINT}"))
         return [], []
 
-    def _run(self, rows: Group, positions: Sequence[int], batch: Batch, encoder: JsonEncoder | TensorEncoder) -> None:
+    def _run_all(self, batch: Batch, add: AddOutputs) -> None:
+        for rows, positions in self._chunks(batch):
+            self._run(rows, positions, batch, add)
+        if not self.context.policy.merged and not self.context.policy.whole:
+            _warn_unbatched(batch, self.context.policy)
+
+    def _run(self, rows: Group, positions: Sequence[int], batch: Batch, add: AddOutputs) -> None:
+        """Run one chunk. Its outputs go to `add`, and its errors to the batch."""
         try:
             results = self._model.run(rows, self.context)
         except Expired as expired:
@@ -259,15 +327,18 @@ class _BatchRun:
             if len(each) == 1:
                 batch.errors.setdefault(batch.request_of(positions[0]), ModelFailed(str(error)))
             for some, their_positions in each if len(each) > 1 else ():
-                self._run(some, their_positions, batch, encoder)
+                self._run(some, their_positions, batch, add)
             return
         self.context = self.context.with_policy(results.policy)
         if results.errors:
             for row, bad in sorted(results.errors.items()):
-                batch.fail_request(positions[row], ModelFailed, bad.error)
+                if self.context.row_errors:
+                    batch.row_errors[positions[row]] = bad
+                else:
+                    batch.fail_request(positions[row], ModelFailed, bad.error)
             positions = [position for row, position in enumerate(positions) if row not in results.errors]
         if positions:
-            encoder.add(positions, results.columns)
+            add(positions, results.columns)
 
     def _chunks(self, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
         """The groups, split where allowed into chunks that take about CHUNK_S each."""
@@ -279,7 +350,8 @@ class _BatchRun:
                 if batch.errors and batch.request_of(positions[first]) in batch.errors:
                     first += 1
                     continue
-                rows = self._chunk_size.rows(CHUNK_S)
+                # A search for bad rows starts anew in each chunk, and its caller sizes the request.
+                rows = len(positions) if self.context.row_errors else self._chunk_size.rows(CHUNK_S)
                 if self.context.contributions:
                     rows = self._model.inner.explainer.chunk_rows(rows)
                 last = first + min(self._model.chunk_rows(policy), -(-rows // size) * size)

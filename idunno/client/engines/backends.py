@@ -15,19 +15,21 @@ from typing import IO, TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from idunno.base.errors import Conflict, NotFound
+from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound
+from idunno.client.compat import predictor_error
 from idunno.client.connection.base import TRANSFER_S
 from idunno.client.engines.requests import Plan, send
 from idunno.client.engines.trust import PinnedFile, PinnedModel
 from idunno.client.files.files import get_file
 from idunno.client.files.transfer import sink_of
-from idunno.client.serving.predictions import ROWS_MAX, Prediction, prediction_of
+from idunno.client.serving.predictions import ROWS_MAX
 from idunno.models import options
 from idunno.models.kinds import FoundModel
+from idunno.models.results import Block
 from idunno.models.signature import Signature
-from idunno.scheduler.api.calls import Prediction as Predicted
 
 if TYPE_CHECKING:
+    from idunno.client.engines.pieces import Scores
     from idunno.client.sync import Cluster
 
 
@@ -38,16 +40,20 @@ class Host(Protocol):
     execution: str
     threads: int
 
-    def run(self, content: bytes, kind: str, chosen: bytes, tensors: bool) -> tuple[Predicted, bytes]: ...
+    def run(self, content: bytes, kind: str, chosen: bytes, row_errors: bool) -> tuple[Block, str]: ...
     def contents(self) -> dict[str, bytes]: ...
 
 
 class Backend(ABC):
+    """What runs a predictor's model."""
+
     rows_max: int
     """Of one request."""
 
     @abstractmethod
-    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction: ...
+    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> tuple[Scores, str]:
+        """The scores for the rows of a file, and a note. `tensors`: whether outputs may be arrays
+        instead of JSON values. Raises what `predict` raises."""
 
     @abstractmethod
     def execution(self, plan: Plan) -> str: ...
@@ -58,19 +64,31 @@ class Backend(ABC):
 
 
 class Remote(Backend):
+    """The model's workers in a cluster."""
+
     rows_max = ROWS_MAX
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
 
-    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction:
-        return self.cluster._thread.run(send(self.cluster._original, plan, content, kind, tensors))
+    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> tuple[Scores, str]:
+        from idunno.client.engines.pieces import scores_of
+
+        try:
+            request = send(self.cluster._original, plan, content, kind, tensors and plan.wants_tensors)
+            found = self.cluster._thread.run(request)
+        except (InvalidArgument, ModelFailed) as error:
+            # Table code is always searched, so its rows have failed only together.
+            raise predictor_error(error, wants_search=plan.error_column and not plan.signature.batching.whole) from None
+        return scores_of(found), found.note
 
     def execution(self, plan: Plan) -> str:
         return plan.signature.execution
 
 
 class _Local(Backend):
+    """A model on this machine, which is loaded on first use."""
+
     rows_max = sys.maxsize
     _host: Host | None = None
 
@@ -83,8 +101,13 @@ class _Local(Backend):
             self._host = self._open(plan)
         return self._host
 
-    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction:
-        return prediction_of(*self.host(plan).run(content, kind, options.encode(plan.sent), tensors))
+    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> tuple[Scores, str]:
+        from idunno.client.engines.pieces import Scores, as_json
+        from idunno.formats.values import values_of
+
+        block, note = self.host(plan).run(content, kind, options.encode(plan.sent), plan.error_column)
+        values = values_of(block)
+        return Scores(values if tensors else as_json(values), block.errors), note
 
     def execution(self, plan: Plan) -> str:
         return self.host(plan).execution

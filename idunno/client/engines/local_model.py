@@ -21,7 +21,7 @@ from idunno.client.engines.spark import column_function
 from idunno.client.serving.pieces import may_split, row_count
 from idunno.client.serving.predictions import encoded
 from idunno.client.serving.python_input import as_dense
-from idunno.client.serving.tables import is_table
+from idunno.client.serving.tables import partition_of, table_of
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model, upstream
 from idunno.models.signature import Signature
@@ -63,11 +63,12 @@ class LocalModel(Predictor):
 
         data, chosen = as_dense(data, self.signature), self._plan.chosen
         plan = replace(self._plan, chosen=replace(chosen, params=chosen.params | dict(params or {})))
-        if is_table(data):
+        if table_of(data) is not None:
             return self._of_table(plan, data)
         plan = replace(plan, error_column=False, per_partition=False)
         if pieces.are_arrays(data):
-            return pieces.as_arrays(self._outputs(plan, pieces.of_arrays(data, plan.signature), tensors=True))
+            values = self._outputs(plan, pieces.of_arrays(data, plan.signature), tensors=True)
+            return pieces.as_arrays(pieces.as_declared(values, plan))
         return self._outputs(plan, data, tensors=False)
 
     def spark_udf(self) -> Callable[..., Any]:
@@ -75,11 +76,11 @@ class LocalModel(Predictor):
         return column_function(self)
 
     def _of_table(self, plan: Plan, table: Any) -> Any:
-        from idunno.client.engines import frames, scoring
+        from idunno.client.engines import scoring
         from idunno.formats import forms
 
-        partition, form = frames.partition_of(table), self._known_form()
-        kept = scoring.kept_names(plan, partition.names)
+        partition, form = partition_of(table), self._known_form()
+        kept = scoring.kept_names(plan, partition.labels)
         values: Values = [None] * len(partition)
         errors: dict[int, str] = {}
         if len(partition) and (form is None or not is_dask_guessing()):
@@ -100,15 +101,15 @@ class LocalModel(Predictor):
         return None
 
     def _outputs(self, plan: Plan, data: Any, *, tensors: bool) -> Values:
-        """Rows that may interact are one request."""
+        """The outputs of all rows. Those that may interact are one request."""
         from idunno.client.engines.scoring import Scoring
 
         scoring, rows = Scoring(plan, self._backend, tensors=tensors, source="the input"), row_count(data)
         if rows == 0:
             return []
         if rows is not None and not plan.per_partition and may_split(data, plan.signature):
-            return scoring.outputs(data)[0]
-        return scoring.of_request(*encoded(data, plan.signature, plan.sent))
+            return scoring.outputs(data).values
+        return scoring.of_request(*encoded(data, plan.signature, plan.sent)).values
 
 
 def load(

@@ -1,66 +1,48 @@
-"""The rows of a predictor's requests, and their outputs, without a Python object for each value."""
+"""The outputs of a predictor's requests, without a Python object for each value."""
 
 from __future__ import annotations
 
-import io
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
 from itertools import chain
 from types import NoneType
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
 
-from idunno.client.engines.frames import partition_of
 from idunno.client.engines.requests import Plan
-from idunno.client.serving.pieces import rows_of
-from idunno.client.serving.predictions import Prediction, encoded
-from idunno.client.serving.python_input import takes_arrow
-from idunno.client.serving.tables import table_of, write_arrow
-from idunno.formats.values import Values, as_list
+from idunno.client.serving.predictions import Prediction
+from idunno.client.serving.tables import partition_of
+from idunno.formats.values import Values, as_list, concatenate
+from idunno.models.results import OUTPUT
 from idunno.models.signature import JSON, TEXT, Signature, takes_frame, takes_raw
 from idunno.scheduler.api.calls import OutputTensor
 
 
-@dataclass(frozen=True, slots=True)
-class Rows:
-    """What `predict` takes. A table is converted to Arrow once, and not for each request."""
+class Scores(NamedTuple):
+    """The outputs of the good ones among some rows, and the errors of the others by position."""
 
-    data: Any
-    plan: Plan
-    is_arrow: bool
+    values: Values
+    errors: dict[int, str]
 
     @classmethod
-    def of(cls, data: Any, plan: Plan) -> Rows:
-        table = table_of(data)
-        arrow = table.to_arrow() if table is not None and takes_arrow(table, plan.signature, plan.sent) else None
-        return cls(data if arrow is None else arrow, plan, arrow is not None)
-
-    def __len__(self) -> int:
-        return len(self.data)
-
-    def part(self, first: int, last: int) -> Rows:
-        return replace(self, data=rows_of(self.data, first, last))
-
-    def encoded(self) -> tuple[bytes, str]:
-        """The content of a request, and its kind."""
-        if not self.is_arrow:
-            return encoded(self.data, self.plan.signature, self.plan.sent)
-        file = io.BytesIO()
-        write_arrow(file, self.data)
-        return file.getvalue(), "arrow"
+    def joined(cls, pieces: Mapping[int, Scores]) -> Scores:
+        """The scores of all pieces, which are keyed by their first row."""
+        errors = {first + row: why for first, piece in pieces.items() for row, why in piece.errors.items()}
+        return cls(concatenate([pieces[first].values for first in sorted(pieces)], as_json), errors)
 
 
-def values_of(prediction: Prediction) -> Values:
-    """Its outputs, whether they have come as JSON or as tensors."""
+def scores_of(prediction: Prediction) -> Scores:
+    """The scores in a node's response, whether its outputs have come as JSON or as tensors."""
+    errors = msgspec.json.decode(prediction.__dict__.get("errors", b"{}"), type=dict[int, str])
     if "tensors" not in prediction.__dict__:
-        return prediction.outputs
-    (tensors, data), first, found = prediction.__dict__["tensors"], 0, dict[str, Values]()
+        return Scores(prediction.outputs, errors)
+    tensors, data = prediction.__dict__["tensors"]
+    first, found = 0, dict[str, Values]()
     for tensor in tensors:
         found[tensor.name] = _column(tensor, memoryview(data)[first : first + tensor.size])
         first += tensor.size
-    return found if len(found) > 1 else found[tensors[0].name]
+    return Scores(found if len(found) > 1 else found[tensors[0].name], errors)
 
 
 def _column(tensor: OutputTensor, data: memoryview) -> Values:
@@ -75,25 +57,9 @@ def _column(tensor: OutputTensor, data: memoryview) -> Values:
     return array
 
 
-def joined(pieces: Sequence[Values]) -> Values:
-    """The outputs of consecutive requests. They stay arrays if all are alike."""
-    kinds = set(map(_kind, pieces))
-    if len(kinds) == 1 and isinstance(pieces[0], dict):
-        return {key: joined([piece[key] for piece in pieces]) for key in pieces[0]}  # type: ignore[call-overload]
-    if len(kinds) == 1 and isinstance(pieces[0], np.ndarray):
-        return np.concatenate(pieces)  # type: ignore[arg-type]
-    return [row for piece in pieces for row in as_json(piece)]
-
-
 def as_json(values: Values) -> list[Any]:
     """Each row's output as it would have come in JSON, where NaN is None."""
     return values if isinstance(values, list) else list(msgspec.json.decode(msgspec.json.encode(as_list(values))))
-
-
-def _kind(values: Values) -> object:
-    if isinstance(values, np.ndarray):
-        return values.dtype, values.shape[1:]
-    return tuple(values) if isinstance(values, dict) else list
 
 
 def are_arrays(data: Any) -> bool:
@@ -108,7 +74,14 @@ def of_arrays(data: Any, signature: Signature) -> Any:
         return data
     partition = partition_of(data)
     is_table = len(partition) and (takes_frame(signature) or not takes_raw(signature))
-    return partition.select(partition.names) if is_table else data
+    return partition.select(partition.labels) if is_table else data
+
+
+def as_declared(values: Values, plan: Plan) -> Values:
+    """The outputs as the signature's tensors, or as Python values if it has none for them."""
+    if not plan.wants_tensors:
+        return as_list(values)
+    return values[OUTPUT] if isinstance(values, dict) and list(values) == [OUTPUT] else values
 
 
 def as_arrays(values: Values) -> Any:

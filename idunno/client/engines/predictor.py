@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Self
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.engines.backends import Backend, Remote
 from idunno.client.engines.requests import Plan
+from idunno.client.serving.tables import partition_of
 from idunno.models.results import column_labels
 
 if TYPE_CHECKING:
@@ -44,14 +45,14 @@ class Predictor:
 
     @classmethod
     def _of(cls, backend: Backend, plan: Plan, sample: Any, schema: Any) -> Self:
-        from idunno.client.engines import frames, scoring
+        from idunno.client.engines import scoring
         from idunno.formats import forms
 
         if sample is not None and schema is not None:
             raise InvalidArgument("give either a sample or a schema")
         if sample is None:
             return cls(backend, plan, None if schema is None else forms.of_schema(schema))
-        partition = frames.partition_of(sample)
+        partition = partition_of(sample)
         if not len(partition):
             raise InvalidArgument("the sample is empty: give at least one row")
         values, errors = scoring.Scoring(plan, backend).outputs(scoring.inputs_of(plan, partition))
@@ -85,12 +86,12 @@ class Predictor:
     def __call__(self, data: Any) -> Any:
         import pyarrow as pa
 
-        from idunno.client.engines import frames, scoring
+        from idunno.client.engines import scoring
 
         if isinstance(data, Iterator):  # Spark's mapInPandas and mapInArrow
             return map(self, data)
-        partition, plan, form = frames.partition_of(data), self._plan, self._form
-        kept = scoring.kept_names(plan, partition.names)
+        partition, plan, form = partition_of(data), self._plan, self._form
+        kept = scoring.kept_names(plan, partition.labels)
         blocks: Iterator[tuple[Values, dict[int, str]]]
         if not len(partition) or is_dask_guessing():
             blocks = iter([([None] * len(partition), dict[int, str]())])
@@ -127,8 +128,6 @@ class Predictor:
             has_error_column=self._plan.error_column,
             reserved=list(map(str, kept)) or [QUERY],
         )
-        if errors:
-            values = [value for at, value in enumerate(values) if at not in errors]
         try:
             return builder.build(values, errors)
         except OutputMisfit as error:

@@ -35,6 +35,8 @@ TENSOR_VALUES_MAX: Final = 4_096
 
 
 class Plan(msgspec.Struct, frozen=True):
+    """The version and the options with which a predictor scores every partition."""
+
     model: str
     version: int
     signature: Signature
@@ -138,10 +140,12 @@ def _why_whole(signature: Signature) -> str:
 
 
 async def send(cluster: Predictions, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction:
-    """Raises Conflict if the version was replaced, and what `predict` raises."""
+    """Send one request until it has a response. Raises Conflict if the version was replaced, and
+    what `predict` raises."""
     loop = asyncio.get_running_loop()
     end_s, longest_s = loop.time() + plan.retry_s, cluster._timeout_s or REQUEST_S + call_timeout_s(plan.signature)
-    request = PredictFile(plan.model, plan.version, kind, options=options.encode(plan.sent), tensors=tensors)
+    chosen = options.encode(plan.sent)
+    request = PredictFile(plan.model, plan.version, kind, options=chosen, tensors=tensors, row_errors=plan.error_column)
     attempts = Attempts(f"the request to {plan.model}", lambda: end_s - loop.time(), changes=False, rng=random.Random())
     async for left_s in attempts:
         try:

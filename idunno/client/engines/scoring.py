@@ -8,25 +8,28 @@
 #         their own.
 from __future__ import annotations
 
+import io
 import itertools
 import logging
-import re
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
+import pyarrow as pa
 import pyarrow.compute as pc
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, TooLarge
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, RowsInteract, TooLarge
 from idunno.client.engines.backends import Backend
-from idunno.client.engines.frames import Partition
-from idunno.client.engines.pieces import Rows, as_json, joined, values_of
+from idunno.client.engines.pieces import Scores, as_json
 from idunno.client.engines.requests import INTERACTING, Plan
-from idunno.client.serving.predictions import ROWS_MAX
-from idunno.client.serving.tables import table_of
-from idunno.formats.values import Values, count_of
+from idunno.client.serving.pieces import rows_of
+from idunno.client.serving.predictions import ROWS_MAX, encoded
+from idunno.client.serving.python_input import takes_arrow
+from idunno.client.serving.tables import MemoryTable, partition_of, table_of, write_arrow
+from idunno.formats.comparison import fails_spot_check
+from idunno.formats.values import count_of
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.models.columns import listed
 from idunno.models.signature import COMPILED, IMAGE, takes_files
@@ -38,18 +41,12 @@ GROWTH: Final = 4
 BLOCK_ROWS: Final = 8 * ROWS_MAX
 """Outputs may be Python objects for so many rows at once. They take hundreds of bytes each."""
 CHECKED_ROWS: Final = 8
-TOLERANCE: Final = 1e-3
-"""Of a number, relative to the largest of its field, as in the cluster's own check."""
-_NAMES_ROW: Final = re.compile(r"row (\d+): (.*)", re.DOTALL)
-"""How a model's process names a row of a request that has several
-(runner/batching/request_batch.py)."""
-_REJECTS_ALL: Final = "the model rejected a batch of"
 
 log = logging.getLogger("idunno.client")
 
 
 def kept_names(plan: Plan, names: Sequence[Any]) -> list[Any]:
-    """Raises InvalidArgument."""
+    """The columns that the results repeat. Raises InvalidArgument."""
     if missing := [name for name in plan.chosen.keep if name not in names]:
         raise InvalidArgument(f"{listed(missing)} cannot be kept: the columns are {listed(list(map(str, names)), 20)}")
     return list(names if plan.chosen.keep_all else plan.chosen.keep)
@@ -60,12 +57,12 @@ def model_columns(plan: Plan) -> tuple[str, ...]:
     return column_spec(plan.signature, plan.sent).names
 
 
-def inputs_of(plan: Plan, partition: Partition) -> Any:
+def inputs_of(plan: Plan, partition: MemoryTable) -> Any:
     """What the model gets: as in a job, a kept column only if it names it."""
     signature = plan.signature
     named = {fold_name(name) for name in (*model_columns(plan), *(spec.name for spec in signature.inputs))}
     named |= {fold_name(str(column.name)) for column in signature.schema}
-    names = [name for name in partition.names if name not in plan.chosen.keep or fold_name(name) in named]
+    names = [name for name in partition.labels if name not in plan.chosen.keep or fold_name(name) in named]
     if not names:
         raise InvalidArgument("all columns are kept, so none is left for the model: use keep_all=True")
     is_media = takes_files(signature) or signature.inputs[0].meaning == IMAGE
@@ -80,21 +77,27 @@ def _files(cells: Any) -> Any:
 
 
 class Scoring:
-    """`tensors`: whether to ask for those where possible. `source`: what errors call the rows."""
+    """The requests for a predictor's partitions. It learns how many rows each should have.
+
+    `tensors`: whether outputs may be arrays. `source`: what errors call the rows. The methods raise
+    what `predict` raises.
+    """
 
     def __init__(self, plan: Plan, backend: Backend, *, tensors: bool = True, source: str = "a partition") -> None:
-        self._plan, self._backend, self._source = plan, backend, source
-        self._tensors = tensors and plan.wants_tensors
+        self._plan, self._backend, self._tensors, self._source = plan, backend, tensors, source
         # Of the next request; threads may overwrite each other's value.
         self._rows = ROWS_MAX if plan.signature.execution.startswith(COMPILED) else FIRST_ROWS
 
-    def blocks(self, data: Any) -> Iterator[tuple[Values, dict[int, str]]]:
-        """The `outputs` of consecutive parts of `data`."""
-        rows, step = Rows.of(data, self._plan), len(data) if self._plan.per_partition else BLOCK_ROWS
+    def blocks(self, data: Any) -> Iterator[Scores]:
+        """The scores of consecutive parts of `data`."""
+        table = table_of(data)
+        if table is not None and takes_arrow(table, self._plan.signature, self._plan.sent):
+            data = table.to_arrow() or data  # once, and not for each request
+        step = len(data) if self._plan.per_partition else BLOCK_ROWS
         starts = range(0, len(data), step)
 
-        def block(start: int) -> tuple[Values, dict[int, str]]:
-            return self._outputs(rows.part(start, start + step), start)
+        def block(start: int) -> Scores:
+            return self._of_block(rows_of(data, start, start + step), start)
 
         if len(starts) < 2 or (threads := self._backend.threads(self._plan)) < 2:
             yield from map(block, starts)
@@ -102,97 +105,100 @@ class Scoring:
         with ThreadPoolExecutor(threads, "idunno-predict") as pool:
             yield from pool.map(block, starts)
 
-    def outputs(self, data: Any) -> tuple[Values, dict[int, str]]:
-        """Each row's output, and the errors by position. Raises what `predict` raises."""
-        blocks = list(self.blocks(data))
-        errors = {at * BLOCK_ROWS + row: why for at, (_, some) in enumerate(blocks) for row, why in some.items()}
-        return joined([values for values, _ in blocks]), errors
+    def outputs(self, data: Any) -> Scores:
+        """The scores of all rows."""
+        return Scores.joined({at * BLOCK_ROWS: block for at, block in enumerate(self.blocks(data))})
 
-    def of_request(self, content: bytes, kind: str) -> Values:
-        """The outputs, however many they are. Raises what `predict` raises."""
-        plan, found = self._plan, self._backend.send(self._plan, content, kind, self._tensors)
-        if found.note and next(_notes_of(plan.model, plan.version)) == 0:
-            log.warning("%s: %s", plan.model, found.note)
-        return values_of(found)
+    def of_request(self, content: bytes, kind: str) -> Scores:
+        """The scores of one request, however many they are."""
+        scores, note = self._backend.send(self._plan, content, kind, self._tensors)
+        if note and next(_notes_of(self._plan.model, self._plan.version)) == 0:
+            log.warning("%s: %s", self._plan.model, note)
+        return scores
 
-    def _outputs(self, data: Rows, start: int) -> tuple[Values, dict[int, str]]:
-        """`start`: where `data` begins in its partition."""
+    def _of_block(self, data: Any, start: int) -> Scores:
+        """The scores of the rows that begin at `start` in their partition."""
         if self._plan.per_partition:
             if len(data) > self._backend.rows_max:
                 raise TooLarge(
                     f"a partition that is one request may have {ROWS_MAX} rows, not {len(data)}: use `infer`"
                 )
-            return self._request(data, 0, len(data)), {}
-        pieces: dict[int, Values] = {}  # by their first row
-        errors: dict[int, str] = {}
-        todo, self._rows = [(0, len(data))], max(2, self._rows)  # of two rows, an error says whose it is
+            return self._request(data, range(len(data)))
+        pieces: dict[int, Scores] = {}
+        self._rows = max(2, self._rows)  # of two rows, an error says whose it is
+        todo = [range(len(data))]
         while todo:
-            first, end = todo.pop()
-            last, began_s = min(end, first + self._rows), time.monotonic()
-            todo += [(last, end)] * (last < end)
+            if not (left := todo.pop()):
+                continue
+            rows, began_s = left[: self._rows], time.monotonic()
             try:
-                pieces[first] = self._request(data, first, last)
+                pieces[rows.start] = self._request(data, rows)
             except (InvalidArgument, ModelFailed, TooLarge) as error:
-                if last - first > 1 and self._needs_fewer_rows(error):
-                    self._rows = (last - first) // 2
-                    todo.append((first, last))
+                if len(rows) > 1 and isinstance(error, TooLarge):
+                    self._rows = len(rows) // 2
+                    todo.append(left)
                     continue
-                row, reason = self._bad_row(error, first, last, start)
-                errors[row], pieces[row] = reason, [None]
-                todo += [(a, b) for a, b in ((row + 1, last), (first, row)) if a < b]
-                self._rows = max(1, row - first)  # each bad row costs a request, so they shrink where many are
+                at, reason = self._bad_row(error, rows, start)
+                pieces[rows[at]] = Scores([], {0: reason})
+                todo += [left[at + 1 :], left[:at]]
+                self._rows = max(1, at)  # this node names one bad row at a time, so they shrink where many are
             else:
-                self._adapt(last - first, time.monotonic() - began_s)
-        values = joined([pieces[first] for first in sorted(pieces)])
+                todo.append(left[len(rows) :])
+                self._adapt(len(rows), time.monotonic() - began_s)
+        scores = Scores.joined(pieces)
         if self._plan.needs_check:
-            self._check(data, as_json(values), errors)
-        return values, errors
-
-    def _needs_fewer_rows(self, error: IdunnoError) -> bool:
-        """A process does not search a large request for its bad rows if all seem to be bad. Table
-        code is always searched, so its rows have failed only together."""
-        is_unsearched = str(error).startswith(_REJECTS_ALL) and not self._plan.signature.batching.whole
-        return isinstance(error, TooLarge) or (is_unsearched and self._plan.error_column)
+            self._check(data, scores)
+        return scores
 
     def _adapt(self, rows: int, took_s: float) -> None:
         if rows >= self._rows or took_s > PIECE_S:  # a short remainder says little
             most = min(self._backend.rows_max, BLOCK_ROWS, rows * GROWTH)
             self._rows = max(1, min(most, int(rows * PIECE_S / max(took_s, 1e-6))))
 
-    def _request(self, data: Rows, first: int, last: int) -> Values:
-        values = self.of_request(*data.part(first, last).encoded())
-        if (count := count_of(values)) != last - first:
-            raise Conflict(f"{self._plan.model} returned {count} outputs for {last - first} rows: use `infer`")
-        return values
+    def _request(self, data: Any, rows: range) -> Scores:
+        """The scores of these rows, in one request. Raises Conflict unless each has one."""
+        plan, part = self._plan, rows_of(data, rows.start, rows.stop)
+        if isinstance(part, pa.Table) and takes_arrow(partition_of(part), plan.signature, plan.sent):
+            file = io.BytesIO()
+            write_arrow(file, part)
+            scores = self.of_request(file.getvalue(), "arrow")
+        else:
+            scores = self.of_request(*encoded(part, plan.signature, plan.sent))
+        count = count_of(scores.values) + len(scores.errors)
+        if count != len(rows) or not all(0 <= row < count for row in scores.errors):
+            raise Conflict(f"{plan.model} returned {count} outputs for {len(rows)} rows: use `infer`")
+        return scores
 
-    def _bad_row(self, error: IdunnoError, first: int, last: int, start: int) -> tuple[int, str]:
-        """Its position and its reason. Raises unless the error gets a cell."""
-        named = _NAMES_ROW.match(str(error)) if last - first > 1 else None
-        if named is None and last - first > 1:
-            raise error
-        row, reason = (first + int(named[1]), named[2]) if named else (first, str(error))
-        if row >= last:
+    def _bad_row(self, error: IdunnoError, rows: range, start: int) -> tuple[int, str]:
+        """Which of these rows has failed their request, and why. Raises unless it gets a cell."""
+        bad_row = error.bad_row if len(rows) > 1 else (0, str(error))
+        if bad_row is None or bad_row[0] >= len(rows):
             raise error
         if not self._plan.error_column:
+            at, reason = bad_row
             advice = 'with on_error="column" such rows of a table get their reason in a column'
             raise type(error)(
-                f"{self._plan.model} rejects row {start + row} of {self._source}: {reason}; {advice}"
+                f"{self._plan.model} rejects row {start + rows[at]} of {self._source}: {reason}; {advice}"
             ) from None
-        return row, reason
+        return bad_row
 
-    def _check(self, data: Rows, values: list[Any], errors: dict[int, str]) -> None:
-        """Rule 3. Raises InvalidArgument."""
-        for first, last in _windows(data.data, errors):
+    def _check(self, data: Any, scores: Scores) -> None:
+        """The spot check of rule 3. Raises RowsInteract."""
+
+        def run_apart(rows: range) -> list[Any] | None:
             try:
-                differing = _differing(values[first:last], alone := as_json(self._request(data, first, last)))
-                # A field that differs between two equal requests is random.
-                if differing and differing - _differing(alone, as_json(self._request(data, first, last))):
-                    break
-            except ModelFailed as error:  # code may fail on few rows, e.g. on a column without a value
-                log.debug("rows %d to %d of a partition cannot be checked: %s", first, last - 1, error)
-        else:
-            return
-        raise InvalidArgument(f"the rows of a request to {self._plan.model} change each other's outputs, {INTERACTING}")
+                found = self._request(data, rows)
+            except ModelFailed as error:
+                log.debug("rows %d to %d of a partition cannot be checked: %s", rows[0], rows[-1], error)
+                return None
+            return None if found.errors else as_json(found.values)
+
+        outputs = as_json(scores.values)
+        for rows in _windows(data, scores.errors):
+            first = rows.start - sum(row < rows.start for row in scores.errors)
+            if fails_spot_check(outputs[first : first + len(rows)], partial(run_apart, rows)):
+                model = self._plan.model
+                raise RowsInteract(f"the rows of a request to {model} change each other's outputs, {INTERACTING}")
 
 
 @lru_cache(maxsize=64)
@@ -201,7 +207,7 @@ def _notes_of(model: str, version: int) -> Iterator[int]:
     return itertools.count()
 
 
-def _windows(data: Any, errors: dict[int, str]) -> Iterator[tuple[int, int]]:
+def _windows(data: Any, errors: dict[int, str]) -> Iterator[range]:
     """The rows to check: some from the middle, and some around the first missing value, which code
     may fill from the other rows."""
     count, starts = len(data), [len(data) // 2]
@@ -212,28 +218,4 @@ def _windows(data: Any, errors: dict[int, str]) -> Iterator[tuple[int, int]]:
     for first in starts if count > 1 else ():
         last = min([count, first + min(CHECKED_ROWS, count - 1), *(row for row in errors if row >= first)])
         if first < last:
-            yield first, last
-
-
-def _differing(one: list[Any], other: list[Any]) -> set[tuple[Any, ...]]:
-    """The fields in which two lists of outputs differ."""
-    fields: dict[tuple[Any, ...], list[tuple[Any, Any]]] = {}
-
-    def walk(a: Any, b: Any, path: tuple[Any, ...]) -> None:
-        if isinstance(a, dict) and isinstance(b, dict):
-            for key in a.keys() | b.keys():
-                walk(a.get(key), b.get(key), (*path, key))
-        elif isinstance(a, list) and isinstance(b, list) and len(a) == len(b):
-            for pair in zip(a, b, strict=True):
-                walk(*pair, path)
-        else:
-            fields.setdefault(path, []).append((a, b))
-
-    walk(one, other, ())
-    return {path for path, pairs in fields.items() if not _are_close(pairs)}
-
-
-def _are_close(pairs: list[tuple[Any, Any]]) -> bool:
-    numbers = [(a, b) for a, b in pairs if {type(a), type(b)} in ({float}, {int, float})]
-    margin = TOLERANCE * max((abs(value) for pair in numbers for value in pair), default=0)
-    return sum(a != b for a, b in pairs) == sum(0 < abs(a - b) <= margin for a, b in numbers)
+            yield range(first, last)

@@ -313,10 +313,13 @@ class Predictions(Base):
 
 
 def prediction_of(done: Predicted, data: bytes | bytearray) -> Prediction:
-    """`data`: the lines or the tensors of the response. Only a predictor asks for tensors."""
+    """A node's response with its data. Only a predictor asks for tensors or row errors."""
+    hidden: dict[str, Any] = {"tensors": (done.tensors, data)} if done.tensors else {}
+    if done.errors_size:
+        data, hidden["errors"] = data[: -done.errors_size], data[-done.errors_size :]
     outputs = [] if done.tensors else msgspec.json.Decoder().decode_lines(data)
     found = Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
-    return found._with(labels=done.labels, **({"tensors": (done.tensors, data)} if done.tensors else {}))
+    return found._with(labels=done.labels, **hidden)
 
 
 async def first_model(client: Base, name: str, deadline: Deadline) -> tuple[ModelInfo, Signature | None]:

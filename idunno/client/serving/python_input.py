@@ -23,10 +23,10 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.files.open_files import copy_file, is_arrow_stream, is_file, kind_of_copy, write_stream
 from idunno.client.serving.job_input import EPOCH, is_array, kind_of_file, pack_array, pack_folder, pack_paths, packed
 from idunno.client.serving.tables import (
+    ArrayTable,
     MemoryTable,
     cells_of,
     check_names,
-    checked_table,
     is_whole,
     table_of,
     write_arrow,
@@ -197,7 +197,7 @@ def _pack_array(array: Any, signature: Signature | None, chosen: Options) -> tup
     rows = array if isinstance(array, numpy.ma.MaskedArray) else numpy.asarray(array)
     if rows.ndim == 1 and rows.dtype.names:
         names = list(rows.dtype.names)
-        return _pack_table(checked_table(names, [rows[name] for name in names]), signature, chosen)
+        return _pack_table(ArrayTable({name: rows[name] for name in names}, names), signature, chosen)
     if rows.ndim and (rows.dtype.kind in "OT" or numpy.ma.is_masked(rows)):
         # The list has None for masked values.
         return _pack_list(rows.tolist(), signature)
@@ -227,7 +227,7 @@ def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options
 
 def takes_arrow(table: MemoryTable, signature: Signature, chosen: Options) -> bool:
     """Whether every part of this table may be sent as Arrow."""
-    by_name = takes_text(signature) or bool(chosen.column) or not _takes_places(signature, len(table.columns))
+    by_name = takes_text(signature) or bool(chosen.column) or not _takes_places(signature, len(table.labels))
     has_images = any(spec.meaning == IMAGE for spec in signature.inputs)
     return signature.typed and table.names is not None and by_name and not has_images
 
@@ -250,7 +250,7 @@ def _pack_column(column: Any, signature: Signature | None) -> tuple[IO[bytes], s
             f"the column {name!r} has one value for each row, the model wants {len(column)}: give the table, or "
             "column.to_list() if these are the values of one row"
         )
-    numbers = checked_table(None, [column]).numbers()
+    numbers = ArrayTable({0: column}, [0]).numbers()
     for_text = signature is not None and takes_text(signature)
     if numbers is not None and not for_text:
         return pack_array(numbers[:, 0]), "npy"

@@ -1,19 +1,25 @@
-# Tables that Python programs have in memory, those of pandas, polars and
-# pyarrow, as rows for a job.
-#
-# Rule 1: the libraries are recognized by their methods. Only pyarrow is imported, to write Arrow.
-# Rule 2: as JSON, a cell becomes what it would be in a file: a missing one is null, a date is text.
+"""The tables of pandas, Polars, Arrow and Ray in memory: as input, and joined with their outputs.
+
+A library is recognized by its methods, and imported only if a table is its own. As JSON, a cell
+becomes what it would be in a file: a missing one is null, a date is text. Kept columns are never
+converted, and an output's type depends on its Arrow type alone, never on its missing values.
+"""
+
 from __future__ import annotations
 
 import json
 import math
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import IO, Any, Final
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
+from importlib import import_module
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    import pyarrow as pa
 
 ROWS_AT_ONCE: Final = 10_000
 """The rows that are held as Python objects at once, so that memory does not grow with the table."""
@@ -24,23 +30,56 @@ _NARROW: Final = frozenset(("float32", "float16", "float", "halffloat"))
 _SIMPLE: Final = {int, float, str, bool, type(None)}
 
 
-@dataclass(frozen=True, slots=True)
 class MemoryTable:
-    names: list[str] | None  # None: the columns have only positions
-    columns: list[Any]  # pandas' or polars' Series, pyarrow's or numpy's arrays
-    source: Any = None  # the library's own table
+    """An Arrow table or record batch. Subclasses are for the other libraries.
 
-    def to_arrow(self) -> Any | None:
+    `labels` are the library's keys of the columns. `names` are those as strings, or None if the
+    columns have only positions. Raises InvalidArgument if two are equal.
+    """
+
+    def __init__(self, frame: Any, labels: Iterable[Any]) -> None:
+        self.frame, self.labels = frame, list(labels)
+        self.names = None if self.labels == list(range(len(self.labels))) else list(map(str, self.labels))
+        check_names(self.names or ())
+
+    def __len__(self) -> int:
+        return len(self.frame)
+
+    @cached_property
+    def columns(self) -> list[Any]:
+        """The library's own arrays or Series. Raises InvalidArgument if they have no cells."""
+        columns = self.frame.get_columns() if isinstance(self, _Polars) else [self.frame[one] for one in self.labels]
+        if not columns or not len(columns[0]):
+            raise InvalidArgument("the table is empty: give at least one row")
+        return columns
+
+    def select(self, labels: Sequence[Any]) -> Any:
+        """These columns, as a table that `predict` takes."""
+        return self.frame.select(labels)
+
+    def cells(self, label: Any) -> Any:
+        """One column, as a list or an array that `predict` takes."""
+        return cells_of(self.frame[label], 0, len(self), as_whole=False)
+
+    def joined(self, kept: Sequence[Any], outputs: pa.Table) -> Any:
+        """The kept columns and the outputs, as a frame like this one."""
+        import pyarrow as pa
+
+        fields = [*map(self.frame.schema.field, kept), *outputs.schema]
+        columns = [*map(self.frame.column, kept), *(column.combine_chunks() for column in outputs.columns)]
+        return type(self.frame).from_arrays(columns, schema=pa.schema(fields))
+
+    def to_arrow(self) -> pa.Table | None:
         """The table without its index; None if Arrow cannot hold each column as it is."""
         import pyarrow as pa
 
-        source = self.source
+        frame = self.frame
         try:
-            if hasattr(source, "iloc"):
-                table = pa.Table.from_pandas(source.set_axis(self.names, axis=1), preserve_index=False, nthreads=1)
+            if isinstance(self, _Pandas):
+                table = pa.Table.from_pandas(frame.set_axis(self.names, axis=1), preserve_index=False, nthreads=1)
                 return table if all(map(_is_faithful, self.columns, table.schema.types)) else None
-            if hasattr(source, "get_columns"):  # polars would export the addresses of objects
-                return None if any(str(kind) == "Object" for kind in source.dtypes) else source.to_arrow()
+            if isinstance(self, _Polars):  # it would export the addresses of objects
+                return None if any(str(kind) == "Object" for kind in frame.dtypes) else frame.to_arrow()
             return pa.table(self.columns, names=self.names)
         except (pa.ArrowException, TypeError, ValueError, OverflowError):
             return None
@@ -73,24 +112,122 @@ class MemoryTable:
                 write_line(file, row if self.names is None else dict(zip(self.names, row, strict=True)))
 
 
-def is_table(value: Any) -> bool:
-    """Whether it is one of pandas, polars or pyarrow."""
-    return any(hasattr(value, name) for name in ("iloc", "get_columns", "column_names")) and hasattr(value, "columns")
+class _Pandas(MemoryTable):
+    """A DataFrame of pandas. Its outputs get its index."""
+
+    def select(self, labels: Sequence[Any]) -> Any:
+        return self.frame[list(labels)]
+
+    def cells(self, label: Any) -> Any:
+        column = self.frame[label]
+        return column.astype(object).where(column.notna(), None).to_list()
+
+    def joined(self, kept: Sequence[Any], outputs: pa.Table) -> Any:
+        import pandas
+        import pyarrow as pa
+
+        nullable = {
+            pa.int64(): pandas.Int64Dtype(),
+            pa.uint64(): pandas.UInt64Dtype(),
+            pa.bool_(): pandas.BooleanDtype(),
+        }
+        found = outputs.to_pandas(types_mapper=nullable.get, use_threads=False)
+        # By position, since an index may have duplicates.
+        both = pandas.concat([self.select(kept).reset_index(drop=True), found], axis=1) if kept else found
+        return both.set_axis(self.frame.index) if len(both) == len(self) else both
+
+
+class _Polars(MemoryTable):
+    """A DataFrame of Polars."""
+
+    def select(self, labels: Sequence[Any]) -> Any:
+        return self.frame[list(labels)]  # `select` would take a name such as "^a$" for a pattern
+
+    def joined(self, kept: Sequence[Any], outputs: pa.Table) -> Any:
+        found = import_module("polars").from_arrow(outputs)
+        return self.select(kept).hstack(found) if kept else found
+
+
+class _PolarsColumn(_Polars):
+    """What an expression gets: a struct of the inputs, or the only one. A struct comes back."""
+
+    def __init__(self, series: Any) -> None:
+        frame = series.struct.unnest() if hasattr(series.dtype, "fields") else series.to_frame()
+        super().__init__(frame, frame.columns)
+        self._name = series.name
+
+    def joined(self, kept: Sequence[Any], outputs: pa.Table) -> Any:
+        return super().joined(kept, outputs).to_struct(self._name)
+
+
+class ArrayTable(MemoryTable):
+    """Arrays by name, whose first axis is the rows, such as Ray's default batch."""
+
+    def __len__(self) -> int:
+        lengths = set(map(len, self.frame.values()))
+        if len(lengths) > 1:
+            raise InvalidArgument(f"the columns of the partition have different lengths: {sorted(lengths)}")
+        return max(lengths, default=0)
+
+    def select(self, labels: Sequence[Any]) -> Any:
+        import pyarrow as pa
+
+        columns = {}
+        for label in labels:
+            cells = self.frame[label]
+            try:
+                columns[label] = pa.array(cells.tolist() if getattr(cells, "ndim", 1) > 1 else cells, from_pandas=True)
+            except (pa.ArrowException, TypeError) as error:
+                why = f"the column {label!r} cannot be sent ({error}): give it one type, or drop it"
+                raise InvalidArgument(why) from None
+        return pa.table(columns)
+
+    def cells(self, label: Any) -> Any:
+        return self.frame[label]
+
+    def joined(self, kept: Sequence[Any], outputs: pa.Table) -> Any:
+        return {name: self.frame[name] for name in kept} | dict(
+            zip(outputs.column_names, map(_to_numpy, outputs.columns), strict=True)
+        )
+
+
+def _to_numpy(column: pa.ChunkedArray) -> Any:
+    """A column as an array, which masks missing integers and booleans: numpy would make floats."""
+    import numpy as np
+    import pyarrow as pa
+
+    if pa.types.is_integer(column.type) or pa.types.is_boolean(column.type):
+        values = column.fill_null(pa.scalar(0).cast(column.type)).to_numpy()
+        return np.ma.array(values, mask=column.is_null().to_numpy()) if column.null_count else values
+    return column.to_numpy()
 
 
 def table_of(value: Any) -> MemoryTable | None:
-    """`value` as a table if it is one of pandas, polars or pyarrow. Raises InvalidArgument."""
-    if hasattr(value, "iloc") and hasattr(value, "columns"):  # pandas
-        labels = list(value.columns)
-        names = None if labels == list(range(len(labels))) else [str(label) for label in labels]
-        columns = [value.iloc[:, place] for place in range(len(labels))]
-    elif hasattr(value, "get_columns"):  # polars
-        names, columns = list(value.columns), value.get_columns()
-    elif hasattr(value, "column_names") and hasattr(value, "columns"):  # pyarrow
-        names, columns = list(value.column_names), value.columns
-    else:
-        return None
-    return checked_table(names, columns, value)
+    """`value` as a table if it is one of pandas, Polars or Arrow. Raises InvalidArgument."""
+    if hasattr(value, "iloc") and hasattr(value, "columns"):
+        return _Pandas(value, value.columns)
+    if hasattr(value, "get_columns"):
+        return _Polars(value, value.columns)
+    is_arrow = hasattr(value, "column_names") and hasattr(value, "columns")
+    return MemoryTable(value, value.column_names) if is_arrow else None
+
+
+def partition_of(data: Any) -> MemoryTable:
+    """An engine's partition: a table, a Series or a dict of arrays. Raises InvalidArgument."""
+    import numpy as np
+
+    library = type(data).__module__.partition(".")[0]
+    if isinstance(data, Mapping) and all(isinstance(one, (np.ndarray, list)) for one in data.values()):
+        return ArrayTable(data, data)
+    if library not in ("dask", "pyspark"):
+        if (table := table_of(data)) is not None:
+            return table
+        if hasattr(data, "to_frame"):
+            return _PolarsColumn(data) if library == "polars" else partition_of(data.to_frame())
+    raise InvalidArgument(
+        f"a predictor takes one partition (of pandas, Polars or Arrow, or a dict of arrays), not {library}'s "
+        f"{type(data).__name__}: pass it to map_partitions, map_batches or mapInArrow; see `idunno docs spark-dask-ray`"
+    )
 
 
 def _is_faithful(column: Any, kind: Any) -> bool:
@@ -105,21 +242,13 @@ def _is_faithful(column: Any, kind: Any) -> bool:
     return "struct<" not in str(kind) and len(set(map(type, column.dropna()))) <= 1
 
 
-def write_arrow(file: IO[bytes], table: Any) -> None:
+def write_arrow(file: IO[bytes], table: pa.Table) -> None:
     """Write an Arrow IPC file, in batches that a task can read by themselves."""
     import pyarrow.ipc
 
     settings = pyarrow.ipc.IpcWriteOptions(unify_dictionaries=True)
     with pyarrow.ipc.new_file(file, table.schema, options=settings) as writer:
         writer.write_table(table, max_chunksize=ROWS_AT_ONCE)
-
-
-def checked_table(names: list[str] | None, columns: Sequence[Any], source: Any = None) -> MemoryTable:
-    """Raises InvalidArgument if there are no rows, or if two columns have the same name."""
-    if not columns or not len(columns[0]):
-        raise InvalidArgument("the table is empty: give at least one row")
-    check_names(names or ())
-    return MemoryTable(names, list(columns), source)
 
 
 def check_names(names: Sequence[str]) -> None:

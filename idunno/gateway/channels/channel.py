@@ -45,6 +45,7 @@ from idunno.gateway.inference.core.request import (
     Chunk,
     InferenceRequest,
     Outputs,
+    PartialOutputs,
     Pin,
     Relayed,
     RoundTrip,
@@ -396,7 +397,8 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
             message = msgspec.structs.replace(content.message, id=number, left_s=left_s)
             return compat.for_any_release(message, content.content), [content.content]
         files = list(map(_FILE, batch))
-        return BodyRequest(number, content.kind, list(map(len, files)), tensors, left_s, True, content.options), files
+        sizes = list(map(len, files))
+        return BodyRequest(number, content.kind, sizes, tensors, left_s, True, content.options, first.row_errors), files
     if len(batch) == 1:
         sizes = list(map(len, content.inputs))
         return RowsRequest(
@@ -422,7 +424,9 @@ def _split_response(response: BatchResponse, data: bytes, count: int, version: i
     if len(rows) != count:
         raise ValueError(f"{len(rows)} requests got a response, not {count}")
     outcomes: list[Outputs | IdunnoError] = []
-    first = 0
+    first, row_errors = 0, b""
+    if response.errors_size:
+        data, row_errors = data[: -response.errors_size], data[-response.errors_size :]
     if response.apart:
         outcomes += _separate_outputs(response, data, version)
     elif response.outputs:
@@ -445,6 +449,8 @@ def _split_response(response: BatchResponse, data: bytes, count: int, version: i
             if isinstance(outputs := outcomes[request], Outputs):
                 outcomes[request] = Outputs(version, outputs.values, blocks=rest[first : first + size])
             first += size
+    if row_errors and isinstance(outcomes[0], Outputs):
+        outcomes[0] = PartialOutputs(*msgspec.structs.astuple(outcomes[0]), row_errors=row_errors)
     for request, note in response.notes.items():
         if isinstance(outputs := outcomes[request], Outputs):
             outcomes[request] = msgspec.structs.replace(outputs, note=note)

@@ -111,6 +111,7 @@ class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
     pairs: bool = False
     """With `stats`: hand out the pairs of the rollout, too."""
     tensors: bool = False
+    row_errors: bool = False
 
 
 class RpcControl(msgspec.Struct, frozen=True, tag="rpc-control"):

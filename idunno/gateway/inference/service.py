@@ -38,6 +38,7 @@ from idunno.gateway.inference.core.request import (
     ModelRoute,
     Outputs,
     PackedRows,
+    PartialOutputs,
     RoundTrip,
     deadline_s,
 )
@@ -358,14 +359,17 @@ class ClientRequest(InferenceRequest):
             if endpoint.plan is not None:
                 service.applications.record(endpoint.plan, self.version, now - self.started)
         endpoint.breaker.record_success()
-        if type(outputs) is not ApplicationResponse:  # else its stages have counted
-            service.health.succeeded(self, outputs.version, now - self.started, operation is None)
+        is_partial = type(outputs) is PartialOutputs
+        if is_partial and not outputs.rows:
+            service.health.failed(self, ModelFailed(), now - self.started, self.caller)
+        elif type(outputs) is not ApplicationResponse:  # else its stages have counted
+            service.health.succeeded(self, outputs.version, now - self.started, operation is None and not is_partial)
         endpoint.crowding = CROWDING if self.trip is endpoint.last_trip else endpoint.crowding - 1
         endpoint.last_trip = self.trip
         self.respond(outputs)
         if endpoint.plan is not None and not endpoint.plan.application.trial:
             self._keep_of_application(endpoint.plan.application, outputs)
-        elif endpoint.route.is_tracked and self.number == order:  # it is not a stream
+        elif endpoint.route.is_tracked and self.number == order and not is_partial:  # nor is it a stream
             self.keep(self.model, outputs, False)
         self._add_to_history(history.succeeded, order, outputs.version, 200, "", rows, now)
 

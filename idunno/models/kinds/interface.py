@@ -18,6 +18,8 @@ from idunno.models.signature import Column, Parameter, Signature, TensorSpec
 Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "images", "pictures", "bytes", "values"]
 """The type of a batch: a numpy array, a dict of arrays by input name, a pandas DataFrame, or a list
 of strings, Pillow images, bytes or JSON values."""
+ROW_WISE: Final = "its library works row by row"
+"""`Predictor.independent` of a model that has only well-known library classes."""
 IMAGE_FORMS: Final[tuple[Form, ...]] = ("images", "pictures")
 """The second is an alias, which plug-ins for earlier releases use."""
 

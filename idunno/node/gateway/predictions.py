@@ -152,6 +152,7 @@ class RpcPredictions:
             read_s=clock() - began_s,
             options=options.encode(options.decode(request.options)),
             tensors=request.tensors and bool(request.version) and request.streaming == "no",
+            row_errors=request.row_errors,
         )
 
         async def send_chunk(chunk: bytes) -> None:

@@ -19,7 +19,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.tensors.feeds import Group, origin_of
 from idunno.models import parameters
 from idunno.models.invocations import encode_error
-from idunno.models.kinds.interface import IMAGE_FORMS, Predictor, RowsRejected, Truncation
+from idunno.models.kinds.interface import IMAGE_FORMS, ROW_WISE, Predictor, RowsRejected, Truncation
 from idunno.models.openai import INVOCATIONS, PREDICT, STREAM, Call, Handler, Reply, SlotReport, Steps, finish
 from idunno.models.signature import Signature
 from idunno.runner.adapters.batches import (
@@ -80,6 +80,7 @@ class PredictorModel(Model):
         self._restore = predictor.restore if isinstance(predictor, RestoringPredictor) else None
         # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
         self.takes_any_strides = isinstance(predictor, RestoringPredictor)
+        self.checks_cells = predictor.independent == ROW_WISE
         self.explainer = explainer_in(predictor)
         self.slots = predictor.slots if isinstance(predictor, CachingPredictor) else None
         self.web = predictor.web if isinstance(predictor, WebPredictor) else None

@@ -20,6 +20,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import RowsInteract
+from idunno.formats.comparison import Baseline
 from idunno.formats.typed_cells import to_json
 from idunno.inputs.common.rows import CHECK_ROWS, sample_indices
 from idunno.inputs.tensors.feeds import Group
@@ -27,7 +28,6 @@ from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.openai import Call, Steps
 from idunno.models.signature import Signature, declares_tensors
 from idunno.runner.batching import missing_values, one_call, rejections
-from idunno.runner.batching.comparison import Baseline
 from idunno.runner.batching.invariance import Check
 from idunno.runner.batching.joining import Part, join
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, Resized, Results, Unit
@@ -78,10 +78,12 @@ class BatchedModel(Model):
             except BatchRejected as error:
                 if context.unit is Unit.ONE_CALL:
                     raise
-                blamed = rejections.blame(self._caller(context), rows, error, search=not context.policy.rows_interact)
+                blamed = rejections.blame(self.inner, rows, error, context)
                 if blamed is None:
                     raise
-                return blamed
+                if not context.row_errors:
+                    return blamed
+                results = blamed
         else:
             results = self._run_split(rows, context)
         if context.observer is not None:
@@ -109,9 +111,6 @@ class BatchedModel(Model):
             return check.verdict(policy, rows.take(range(min(rows.count, CHECK_ROWS))), add_missing=add_missing)
         except BatchRejected as error:  # it rejects each row alone, which decides nothing unless it forecasts
             return policy.interacting("the number of outputs") if policy.whole and error.outputs > 1 else policy
-
-    def _caller(self, context: CallContext) -> rejections.Call:
-        return lambda rows: one_call.call(self.inner, rows, context)
 
     # -- all rows in one call ----------------------------------------------------------------------
 
@@ -193,7 +192,7 @@ class BatchedModel(Model):
         try:
             return Results(one_call.call(self.inner, rows, context), {}, context.policy)
         except BatchRejected as error:
-            if (results := rejections.isolate(self._caller(context), rows, error)) is None:
+            if (results := rejections.isolate(self.inner, rows, error, context)) is None:
                 raise
             may_interact = context.policy.whole and context.unit is Unit.CHUNK and not rejections.is_oom(error.reason)
         if may_interact and not results.errors and self._takes_copies(rows, context):

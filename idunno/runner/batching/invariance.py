@@ -17,10 +17,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
+from idunno.formats.comparison import TOLERANCE, TOLERANCE_FLOAT16, Baseline
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.signature import TensorSpec
-from idunno.runner.batching.comparison import TOLERANCE, TOLERANCE_FLOAT16, Baseline
 from idunno.runner.batching.missing_values import missing_mask, with_missing_values
 from idunno.runner.batching.rejections import is_oom
 from idunno.runner.interface.model import BatchRejected

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
+import numpy as np
+
+from idunno.formats.values import concatenate, take
 from idunno.inputs.common.rows import Bad
 from idunno.models.batching import BatchPolicy
 from idunno.runner.interface.model import Results
@@ -15,8 +18,7 @@ Part: TypeAlias = tuple[Sequence[int], Results]
 
 
 def join(parts: Sequence[Part], policy: BatchPolicy | None = None, errors: Mapping[int, Bad] | None = None) -> Results:
-    """The results in the order of their positions, with lists as columns. `errors`: those of
-    further rows."""
+    """The results in the order of their positions. `errors`: those of further rows."""
     errors = dict(errors or {})
     good: list[int] = []
     found: list[Columns] = []
@@ -29,8 +31,7 @@ def join(parts: Sequence[Part], policy: BatchPolicy | None = None, errors: Mappi
             found.append(results.columns)
     if len(set(map(tuple, found))) > 1:  # code may return other keys in each call
         found = [{"": as_one(columns)} for columns in found]
-    joined: Columns = {name: [part for columns in found for part in columns[name]] for name in (found or [{}])[0]}
+    joined = concatenate(found, list) or {}
     if good != sorted(good):
-        order = sorted(range(len(good)), key=good.__getitem__)
-        joined = {name: [column[at] for at in order] for name, column in joined.items()}
+        joined = take(joined, np.argsort(good))
     return Results(joined, errors, policy)

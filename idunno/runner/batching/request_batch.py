@@ -8,9 +8,9 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.compat import BAD_ROW
 from idunno.base.errors import IdunnoError
 from idunno.base.text import one_line
+from idunno.inputs.common.rows import Bad
 from idunno.ipc.inference import BatchResponse, Output, Refusal
 from idunno.runner.batching.merging import Groups
 
@@ -25,6 +25,7 @@ class Batch(msgspec.Struct, frozen=True):
     errors: dict[int, IdunnoError]  # by request
     notes: dict[int, str] = {}  # by request
     blocks: dict[int, bytes] = {}  # by request: its typed outputs
+    row_errors: dict[int, Bad] = {}  # by position, if the only request asks for them
 
     def request_of(self, index: int) -> int:
         for request, rows in enumerate(self.rows):
@@ -37,7 +38,7 @@ class Batch(msgspec.Struct, frozen=True):
         """Fail the request that has this row, unless it already has an error."""
         request = self.request_of(index)
         row = index - sum(self.rows[:request])
-        self.errors.setdefault(request, cls(row_error(error, row, self.rows[request])))
+        self.errors.setdefault(request, row_error(cls, error, row, self.rows[request]))
 
     def fail_all(self, error: IdunnoError) -> None:
         """Fail the requests that have no error yet."""
@@ -74,8 +75,8 @@ class Batch(msgspec.Struct, frozen=True):
         return found
 
 
-def row_error(error: str, row: int, rows: int) -> str:
-    """Prefix a row error with the row number. The only row of a request gets no number."""
+def row_error(cls: type[IdunnoError], error: str, row: int, rows: int) -> IdunnoError:
+    """The error of a request that fails for a row. The only row of a request gets no number."""
     if rows > 1:
-        return BAD_ROW.format(row, error)
-    return f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error
+        return cls.of_row(row, error)
+    return cls(f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error)

@@ -9,6 +9,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, RowsInteract
+from idunno.formats.comparison import fails_spot_check
 from idunno.inputs.common.rows import Budget, Chunk, RowId
 from idunno.jobs.datasets.pieces import GROUPED
 from idunno.jobs.datasets.spec import DatasetSpec
@@ -18,11 +19,10 @@ from idunno.models.kinds import kind
 from idunno.models.plans import Plan
 from idunno.models.signature import RULES
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runner.batching.comparison import columns_differ
 from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.encoders.blocks import Encoder
 from idunno.runner.interface.model import BatchRejected, Results
-from idunno.runner.interface.outputs import Columns
+from idunno.runner.interface.outputs import json_rows
 from idunno.runner.jobs import verdicts
 from idunno.runner.jobs.chunks import run_chunk
 from idunno.runner.jobs.sources import read_chunks
@@ -102,17 +102,13 @@ class SpotChecks:
 
     def _differ(self, first: int, found: Results, rows: range) -> bool:
         together = {name: column[rows.start : rows.stop] for name, column in found.columns.items()}
-        rows = range(first + rows.start, first + rows.stop)
-        if (alone := self._run(rows)) is None or not columns_differ(together, alone):
-            return False
-        again = self._run(rows)
-        return again is not None and not columns_differ(alone, again)  # else the outputs are random
+        return fails_spot_check(json_rows(together), lambda: self._run(range(first + rows.start, first + rows.stop)))
 
-    def _run(self, rows: range) -> Columns | None:
-        """None: they fail, as code may on a column without a value."""
+    def _run(self, rows: range) -> list[Any] | None:
+        """The outputs of these rows in a call of their own; None if any fails."""
         chunk = self._reader.read(rows.start, rows.stop, Budget())
         try:
             results = run_chunk(self._model, chunk, RULES, replace(self._task.context, observer=None))
         except BatchRejected:
             return None
-        return None if results.errors or len(chunk.ids) < len(rows) else results.columns
+        return None if results.errors or len(chunk.ids) < len(rows) else json_rows(results.columns)

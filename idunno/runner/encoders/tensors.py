@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from itertools import accumulate, chain
+from itertools import accumulate
 from typing import Any
 
 import msgspec
 import numpy as np
 
 from idunno.formats.typed_cells import to_json
+from idunno.formats.values import concatenate
 from idunno.inputs.common.rows import Array
 from idunno.ipc.inference import Output
 from idunno.models.results import type_name
@@ -54,7 +55,7 @@ class TensorEncoder:
             return self._ordered(self._chunks[0][1], len(self._chunks[0][0]))
         if not self._batch.errors and _are_consecutive([positions for positions, _ in self._chunks]):
             chunks = [self._ordered(columns, len(positions)) for positions, columns in self._chunks]
-            return list(map(_concatenated, zip(*chunks, strict=True)))
+            return [concatenate(parts, list) for parts in zip(*chunks, strict=True)]
         good = self._batch.good_rows()
         wanted, by_row = set(good), dict[int, tuple[Any, ...]]()
         for positions, columns in self._chunks:
@@ -73,11 +74,6 @@ class TensorEncoder:
 def _are_consecutive(chunks: Sequence[Sequence[int]]) -> bool:
     ends = accumulate(map(len, chunks))
     return all(positions == range(end - len(positions), end) for positions, end in zip(chunks, ends, strict=True))
-
-
-def _concatenated(parts: Sequence[Column]) -> Column:
-    kinds = {(part.dtype, part.shape[1:]) if isinstance(part, np.ndarray) else None for part in parts}
-    return np.concatenate(parts) if len(kinds) == 1 and None not in kinds else list(chain.from_iterable(parts))
 
 
 def _encode(columns: Iterable[tuple[str, Column]]) -> tuple[list[Output], list[bytes]]:

@@ -69,6 +69,8 @@ class CallContext(msgspec.Struct, frozen=True):
     """Whether a BatchedModel adds them to the outputs: as tensors if `top_k` is false."""
     typed: bool = False
     """Internal: whether outputs such as dates become TypedCells, for an application."""
+    row_errors: bool = False
+    """Whether a request gets an error for each bad row. Otherwise the first one fails it."""
 
     def checkpoint(self) -> None:
         """Call this between two parts of a long computation. Raises Expired."""
@@ -109,6 +111,8 @@ class Model(ABC):
     independent: str = ""
     """Why each row's output is known to depend on that row alone, so that requests may share a
     call. "": it is not known."""
+    checks_cells = False
+    """Internal: a string or missing value that it rejects in one row, it rejects in every row."""
     truncation: Truncation | None = None
     """For a model that reads only a part of a long input. Its `count` takes rows and a context."""
     unknown_axes: frozenset[str] = frozenset()

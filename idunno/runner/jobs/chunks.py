@@ -32,4 +32,5 @@ def run_chunk(model: Model, chunk: Chunk, rules: str, context: CallContext) -> R
             return Results(results.columns, errors, context.policy)
         parts.append((rows.indices, results))
         context = context.with_policy(results.policy)
-    return join(parts, context.policy, errors)
+    joined = join(parts, context.policy, errors)
+    return replace(joined, columns={name: list(column) for name, column in joined.columns.items()})

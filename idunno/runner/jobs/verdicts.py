@@ -14,13 +14,13 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from idunno.formats.comparison import columns_differ
 from idunno.inputs.common.rows import CHECK_ROWS, Chunk, sample_indices
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.plans import Plan, Verdict
 from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runner.batching.comparison import columns_differ
 from idunno.runner.interface.model import BatchRejected, CallContext, Resized, Unit
 from idunno.runner.interface.outputs import Columns, json_rows
 

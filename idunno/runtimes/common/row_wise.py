@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import numpy as np
 
+from idunno.models.kinds.interface import ROW_WISE
 from idunno.runtimes.common.tables import is_element_wise, library_of
 
-REASON: Final = "its library works row by row"
 _CLASSES: Final = {
     "xgboost": "Booster XGBClassifier XGBRanker XGBRegressor XGBRFClassifier XGBRFRegressor",
     "lightgbm": "Booster LGBMClassifier LGBMRanker LGBMRegressor",
@@ -59,7 +59,7 @@ _CALLABLE_PARAMS: Final = ("kernel", "metric", "weights")
 
 def why_independent(model: Any) -> str:
     """For Predictor.independent."""
-    return REASON if _is_listed(model) and all(map(_is_listed, _steps(model, set()))) else ""
+    return ROW_WISE if _is_listed(model) and all(map(_is_listed, _steps(model, set()))) else ""
 
 
 def _is_listed(step: Any) -> bool:

@@ -189,6 +189,7 @@ class PredictFile(msgspec.Struct, frozen=True):
     step_s: float = 0.0  # with streaming: the timeout for each chunk, since that of the call is for all
     options: bytes = b""  # models/options.py; see PREDICT_WITH_OPTIONS
     tensors: bool = False  # the caller prefers the outputs as tensors; earlier releases ignore that
+    row_errors: bool = False  # it prefers an error for each bad row to a failure; 0.4.0 ignores that
 
 
 class OutputTensor(msgspec.Struct, frozen=True):
@@ -214,6 +215,7 @@ class Prediction(msgspec.Struct, frozen=True):
     needs_s: float = 0.0  # nothing was run, since the model may take longer: send it again with this timeout
     labels: tuple[str, ...] = ()  # the classes that name the columns of the outputs as a table
     tensors: list[OutputTensor] = []  # the stream has these, one after another, and no lines
+    errors_size: int = 0  # the stream ends with a JSON object of this size: the errors of the other rows, by position
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")

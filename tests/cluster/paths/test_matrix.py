@@ -26,8 +26,6 @@ ONLINE = ("request", "stream")
 ROUTES = [(path, way) for path in (*ONLINE, "job", "dataset") for way in ("direct", "staged")] + [("load", "direct")]
 """A staged model follows an identity stage in an application."""
 CELLS = [(name, path, way) for name in CASES for path, way in ROUTES if (name, path) != ("dtypes", "stream")]
-WITHOUT_INFINITY = (*ONLINE, "load")
-"""These paths return an infinite output as a missing value, as JSON does."""
 RENAMED = {
     "request": ("Error", "QUERY", "Score"),
     "stream": ("Error", "QUERY", "Score"),
@@ -82,7 +80,7 @@ def released_schema(case, path, way):
 
 def expected_cells(case, path, name):
     cells = case.expected[name].to_pylist()
-    if path in WITHOUT_INFINITY:
+    if path in ONLINE:  # they return an infinite output as a missing value, as JSON does
         cells = [None if cell in (inf, -inf) else cell for cell in cells]
     if path not in ONLINE:
         for row in case.bad_rows:

@@ -74,7 +74,7 @@ def read(model: Any, values: list[object], kind: str = "", indent: int | None = 
     contents = [json.dumps(value, indent=indent).encode() for value in values]
     message = BodyRequest(1, kind, list(map(len, contents)), False, 1.0)
     context = CallContext(model.signature, model.signature.batching)
-    return BodyReader().read(message, memoryview(b"".join(contents)), model, context, NO_OPTIONS)
+    return BodyReader().read(message.kind, message.sizes, memoryview(b"".join(contents)), model, context, NO_OPTIONS)
 
 
 def arrays_of(group: Group) -> dict[Any, Any]:

@@ -25,7 +25,7 @@ from tests.support.tables import FOUR
 def read(content: Any, kind: str, sizes: list[int] | None = None, signature: Signature = FOUR) -> Batch:
     message = BodyRequest(1, kind, sizes or [len(content)], False, 1.0)
     model, context = SimpleNamespace(note=lambda *_: ""), CallContext(signature, signature.batching)
-    return BodyReader().read(message, content, cast(Any, model), context, NO_OPTIONS)
+    return BodyReader().read(message.kind, message.sizes, content, cast(Any, model), context, NO_OPTIONS)
 
 
 def test_a_response_that_grows_too_large_is_refused_before_all_is_computed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -108,7 +108,7 @@ class ModelHealth:
         self.sampled: set[str] = set()  # the models whose sample is newer than the last check
 
     def succeeded(self, request: InferenceRequest, version: int, seconds: float, is_plain: bool = True) -> None:
-        """Count a response. `is_plain`: it is no stream, and no call of another API."""
+        """Count a response. `is_plain`: it has no row errors, and is no stream or other API."""
         if request.trip is None and is_plain:  # it came from the cache
             return
         if self._evidence and (evidence := self._evidence.get((request.model, version))) is not None:

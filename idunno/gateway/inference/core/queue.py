@@ -33,6 +33,7 @@ SPLIT_S: Final = 0.001
 SUBQUEUES_KEPT: Final = 16
 RELAYED: Final = "relayed"
 STREAMS: Final = "streams"
+ALONE: Final = "alone"
 
 Key: TypeAlias = tuple[bool, str, bytes]
 
@@ -47,7 +48,7 @@ class Subqueue:
         self.clients: OrderedDict[Hashable, deque[InferenceRequest]] = OrderedDict()
 
     def batch_rows(self) -> int:
-        return min(BATCH_ROWS, self.sizer.rows(BATCH_S))
+        return 1 if self.key[1] == ALONE else min(BATCH_ROWS, self.sizer.rows(BATCH_S))
 
 
 class Queue:
@@ -68,7 +69,7 @@ class Queue:
         elif isinstance(content, StreamStep):
             key, rows = (True, STREAMS, b""), 1
         elif isinstance(content, Body):
-            key, rows = (request.values, f"file {content.kind}", content.options), 1
+            key, rows = (request.values, ALONE if request.row_errors else f"file {content.kind}", content.options), 1
         else:
             key, rows = (request.values, RELAYED, b""), _rows(request)
         if self.rows + rows > WAITING_MAX:

@@ -127,6 +127,12 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
         return msgspec.structs.replace(self, note=_LOAD_WAIT.sub("", self.note))
 
 
+class PartialOutputs(Outputs, frozen=True, gc=False, kw_only=True):
+    """The outputs of a request's good rows, and the others' errors as the process encoded them."""
+
+    row_errors: bytes
+
+
 class Chunk(Outputs, frozen=True, gc=False):
     """The response to a step of calls. For a client, it has no value and ends a stream."""
 
@@ -175,6 +181,8 @@ class InferenceRequest:
     does not count for the circuit breaker."""
     wants_blocks = False
     """Its response can hold infinities, so an application keeps those of its last stage."""
+    row_errors = False
+    """Its bad rows get errors instead of failing it. It shares no batch."""
     is_probe = False
     """The model has answered it before (health.py), so it is never poison."""
 

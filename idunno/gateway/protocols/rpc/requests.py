@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from idunno.base.errors import IdunnoError
 from idunno.base.text import join_notes
 from idunno.features.tracing.core.propagation import checked
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
-from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.core.request import Body, Outputs, PartialOutputs
 from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.parameters import attach
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
@@ -60,7 +62,7 @@ class RpcRequests:
         request = self.open[message.id] = kind(self, endpoint, message, body)
         request.note = note
         may_stream = message.streaming != "no" and endpoint.may_stream
-        if body.kind == "json" and not (message.is_replay or may_stream or body.options):
+        if body.kind == "json" and not (message.is_replay or may_stream or body.options or message.row_errors):
             request.content = endpoint.pack(body.content) or body
         service.submit(request, streaming=message.streaming)
 
@@ -82,14 +84,14 @@ class RpcRequests:
 
 
 class _RpcPrediction(ClientRequest):
-    __slots__ = ("_body", "_id", "_rpcs", "can_read_logs", "note", "skips_breaker")
+    __slots__ = ("_body", "_id", "_rpcs", "can_read_logs", "note", "row_errors", "skips_breaker")
     note: str
 
     def __init__(self, rpcs: RpcRequests, endpoint: ModelEndpoint, message: RpcRequest, body: Body) -> None:
         service, client = rpcs.service, ("rpc", message.caller)
         began, traceparent = service.clock() - message.read_s, checked(message.traceparent)
         super().__init__(service, endpoint, body, client, message.caller, began, traceparent, message.version)
-        self.values = not message.tensors
+        self.values, self.row_errors = not message.tensors, message.row_errors
         self._rpcs, self._id, self._body, self.can_read_logs = rpcs, message.id, body, message.can_read_logs
         # An owner needs the model's own error, and a durable request passed when it was stored.
         self.skips_breaker = message.can_read_logs or message.is_replay
@@ -114,6 +116,8 @@ class _RpcPrediction(ClientRequest):
             self.model, outputs.version, outputs.rows, note, list(variants), default, request_id, 0.0, labels, tensors
         )
         data = b"".join(one.data for one in outputs.tensors) if tensors else b"\n".join((*outputs.values, b""))
+        if isinstance(outputs, PartialOutputs):
+            summary, data = replace(summary, errors_size=len(outputs.row_errors)), data + outputs.row_errors
         self._end(RpcResponse(self._id, summary), data)
 
     def refuse(self, error: IdunnoError) -> None:

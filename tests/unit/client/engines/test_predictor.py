@@ -12,11 +12,13 @@ import pyarrow as pa
 import pytest
 
 from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
+from idunno.client.compat import predictor_error
 from idunno.client.engines import pieces, requests, scoring
 from idunno.client.engines.predictor import Predictor
 from idunno.client.serving.predictions import Prediction, prediction_of
 from idunno.formats import forms
-from idunno.local.in_process import _as_sent
+from idunno.formats.values import concatenate
+from idunno.gateway.channels.channel import _split_output
 from idunno.models.batching import Reason
 from idunno.models.options import NO_OPTIONS
 from idunno.models.signature import JSON, TEXT, Signature, TensorSpec
@@ -98,10 +100,13 @@ def test_models_that_need_their_rows_together_are_told_from_those_run_row_by_row
 
 
 def backend(answer):
-    """It answers with `answer(rows)`."""
+    """It answers with `answer(rows)`, and fails in the words of release 0.4.0."""
 
     def send(plan, content, kind, tensors):
-        return Prediction("m", 1, answer(json.loads(content)))
+        try:
+            return pieces.Scores(answer(json.loads(content)), {}), ""
+        except ModelFailed as error:
+            raise predictor_error(error, wants_search=plan.error_column) from None
 
     return SimpleNamespace(send=send, rows_max=4_096, threads=lambda plan: 1)
 
@@ -145,7 +150,7 @@ def test_bad_rows_cost_only_themselves(bad):
         return rows
 
     values, errors, sizes = scored(answer, 2_000, error_column=True)
-    assert values == [None if row in bad else row for row in range(2_000)]
+    assert values == [row for row in range(2_000) if row not in bad]
     assert errors == dict.fromkeys(bad, "no")
     assert sum(sizes) < 5 * 2_000
 
@@ -158,7 +163,7 @@ def test_a_bad_row_of_a_later_block_is_named_by_its_place_in_the_partition(monke
 
     monkeypatch.setattr(scoring, "BLOCK_ROWS", 4)
     found = scoring.Scoring(plan(error_column=True), backend(send)).blocks(list(range(11)))
-    assert list(found) == [([0, 1, 2, 3], {}), ([4, 5, 6, 7], {}), ([8, None, 10], {1: "no"})]
+    assert list(found) == [([0, 1, 2, 3], {}), ([4, 5, 6, 7], {}), ([8, 10], {1: "no"})]
     with pytest.raises(ModelFailed, match="rejects row 9 of a partition"):
         list(scoring.Scoring(plan(), backend(send)).blocks(list(range(11))))
 
@@ -176,14 +181,18 @@ def test_tensors_json_and_a_mix_of_both_give_the_same_table(rows):
     declared = signature(TensorSpec("label", TEXT, (None,), 0), SCORES, kind="xgboost", labels=tuple("abc"))
     outputs = {"label": np.array(["a", 'b"]\n['], object), "scores": np.array([[one, 0.1, 1] for one in rows], "f4")}
     heads, parts = zip(*(encode_output(*pair) for pair in outputs.items()), strict=True)
-    parts = list(map(_as_sent, heads, parts))
+    parts = [_split_output(head, part, [2])[0].data for head, part in zip(heads, parts, strict=True)]
     tensors = [
         OutputTensor(one.name, one.type, (2, *one.shape), len(part)) for one, part in zip(heads, parts, strict=True)
     ]
-    new = pieces.values_of(prediction_of(Predicted("m", 1, 2, tensors=tensors), b"".join(parts)))
-    old = pieces.values_of(prediction_of(Predicted("m", 1, 2), msgspec.json.Encoder().encode_lines(json_rows(outputs))))
+    new, _ = pieces.scores_of(prediction_of(Predicted("m", 1, 2, tensors=tensors), b"".join(parts)))
+    old, _ = pieces.scores_of(
+        prediction_of(Predicted("m", 1, 2), msgspec.json.Encoder().encode_lines(json_rows(outputs)))
+    )
     tables = [
-        Predictor(None, plan(declared), None)._table(pieces.joined(pair), {}, forms.declared(declared), [])
+        Predictor(None, plan(declared), None)._table(
+            concatenate(pair, pieces.as_json), {}, forms.declared(declared), []
+        )
         for pair in itertools.product((old, new), repeat=2)
     ]
     assert plan(declared).wants_tensors
@@ -199,9 +208,15 @@ def test_tensors_are_not_asked_for_where_they_would_mean_something_else():
 def test_even_one_row_of_a_table_is_sent_as_arrow():
     inputs = (TensorSpec("input", "float64", (None, 2), 0, columns=("a", "b")),)
     table = pa.table({"a": [1.0, 2.0], "b": [None, 4.0]})
-    rows = pieces.Rows.of(table, plan(Signature("xgboost", inputs, (SCORES,), typed=True)))
-    content, kind = rows.part(1, 2).encoded()
-    assert (kind, pa.ipc.open_file(content).read_all()) == ("arrow", table[1:])
+    sent = []
+
+    def send(plan, content, kind, tensors):
+        sent.append((kind, pa.ipc.open_file(content).read_all()))
+        return pieces.Scores([0], {}), ""
+
+    typed = plan(Signature("xgboost", inputs, (SCORES,), typed=True))
+    scoring.Scoring(typed, SimpleNamespace(send=send)).outputs(table[1:])
+    assert sent == [("arrow", table[1:])]
 
 
 class Busy:

@@ -5,14 +5,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 import numpy as np
 
 from idunno.formats.typed_cells import TypedCell
-from idunno.inputs.common.rows import Array
 
 TOLERANCE: Final = 1e-3
 """Relative to a field's largest value. Needed because batching changes the order of sums."""
@@ -22,7 +21,10 @@ TOLERANCE_EQUAL: Final = 1e-5
 ROUNDING: Final = 1e-7
 """Relative to the largest value of all fields, since a field may hold only their rounding errors.
 That value is capped at 1, or a timestamp would hide every other field."""
+RERUNS: Final = 4
+"""Of a spot check that has found a difference. A random label often repeats once by chance."""
 
+Array: TypeAlias = np.ndarray[Any, Any]
 Path: TypeAlias = tuple[object, ...]
 Fields: TypeAlias = dict[Path, Array]
 
@@ -87,6 +89,23 @@ class Baseline:
                 yield path, np.asarray(np.isclose(first, second, rtol=0, atol=atol, equal_nan=True))
             else:
                 yield path, np.asarray(first == second)
+
+
+def fails_spot_check(together: list[Any], run_apart: Callable[[], list[Any] | None]) -> bool:
+    """Whether a few rows get other outputs in a call of their own than they got among many.
+
+    Random fields are ignored. `run_apart` makes that call. It returns None if the rows fail, as
+    code may on a column without a value, and then they show nothing.
+    """
+    apart = run_apart()
+    if apart is None or not Baseline(apart).differs_from(together):
+        return False
+    reruns = [row for _ in range(RERUNS) for row in run_apart() or ()]
+    if len(reruns) < len(apart) * RERUNS:
+        return False
+    baseline = Baseline(apart * RERUNS)
+    baseline.ignore_random(reruns)
+    return baseline.differs_from(together * RERUNS)
 
 
 def columns_differ(one: dict[str, Any], other: dict[str, Any]) -> bool:
