@@ -147,7 +147,7 @@ def app_set(
     changed, made = work(body)
     if made.reason:
         note(made.reason)
-    result(made, lambda: click.echo(render.printable(f"{name}{'' if changed else ' is unchanged'}: {_stages(made)}")))
+    result(made, render.printable(f"{name}{'' if changed else ' is unchanged'}: {_stages(made)}"))
 
 
 @app.command("rm", example="idunno app rm reader")
@@ -161,7 +161,7 @@ def app_rm(name: str) -> None:
         await cluster.remove_application(name, told=note)
 
     work(body)
-    result({"name": name}, lambda: click.echo(f"{name} removed"))
+    result({"name": name}, f"{name} removed")
 
 
 @command("promote", section=Section.MODELS, brief="finish a rollout", example="idunno promote digits")
@@ -186,7 +186,7 @@ def promote(name: str, canary: int | None, rule: str | None) -> None:
         work(lambda cluster: cluster.set_rule(name, given))
         line = f"the rollout of {name} has " + (f"the rule {rule}: see `idunno models {name}`" if given else "no rule")
         if not canary:
-            result({"model": name, "rule": given}, lambda: click.echo(line))
+            result({"model": name, "rule": given}, line)
             return
         note(line)
     info = work(lambda cluster: cluster.promote(name, canary or 100))
@@ -236,7 +236,7 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
     )
     done = f"{render.counted(len(changes), 'change')} {'to make' if dry_run else 'made'}"
     document = {"changes": changes, "applied": not dry_run} | ({"unchanged": unchanged} if unchanged else {})
-    result(document, lambda: click.echo(done if changes else "nothing to change"))
+    result(document, done if changes else "nothing to change")
 
 
 @command("export", section=Section.MODELS, brief="export as a TOML file", example="idunno export > cluster.toml")

@@ -26,7 +26,7 @@ def docs(page: str | None) -> None:
     if page is None:
         rows = [{"page": name, "title": _title(path)} for name, path in known.items()]
         lines = [f"{row['page']:<31} {row['title']}" for row in rows if "/decisions/" not in row["page"]]
-        result(rows, lambda: click.echo("\n".join(lines)))
+        result(rows, "\n".join(lines))
         return
     name = find_page(page, list(known))
     text = known[name].read_text("utf-8")

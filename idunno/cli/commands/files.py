@@ -99,9 +99,7 @@ def put(
     _warn_degraded(response)
     result(
         msgspec.to_builtins(response) | {"seconds": seconds_since(began)},
-        lambda: click.echo(
-            f"{response.name} version {response.version}: {render.size(response.size)} on {', '.join(response.replicas)}"
-        ),
+        f"{response.name} version {response.version}: {render.size(response.size)} on {', '.join(response.replicas)}",
     )
 
 
@@ -213,7 +211,7 @@ def get(name: str, local: str, version: int | None, as_of: int | None) -> None:
         return
     document = {"name": info.name, "version": info.version, "size": info.size, "seconds": seconds_since(began)}
     where = os.path.join(local, os.path.basename(info.name)) if os.path.isdir(local) else local
-    result(document, lambda: click.echo(f"{info.name} version {info.version}: {render.size(info.size)} in {where}"))
+    result(document, f"{info.name} version {info.version}: {render.size(info.size)} in {where}")
 
 
 async def _is_file(cluster: Cluster, name: str) -> bool:
@@ -242,9 +240,7 @@ def _get_folder(name: str, local: str) -> None:
 
     got = work(body)
     document = {"files": len(got.files), "size": got.size, "seconds": seconds_since(began)}
-    result(
-        document, lambda: click.echo(f"{render.counted(len(got.files), 'file')}, {render.size(got.size)}, in {local}")
-    )
+    result(document, f"{render.counted(len(got.files), 'file')}, {render.size(got.size)}, in {local}")
 
 
 @command(
@@ -277,7 +273,7 @@ def get_versions(name: str, count: int, local: str) -> None:
         "size": sum(info.size for info in infos),
         "seconds": seconds_since(began),
     }
-    result(document, lambda: click.echo(f"{render.counted(len(infos), 'version')} of {name} in {local}"))
+    result(document, f"{render.counted(len(infos), 'version')} of {name} in {local}")
 
 
 @command("versions", section=Section.FILES, brief="list a file's versions", example="idunno versions notes.txt")
@@ -356,7 +352,7 @@ def delete(name: str, yes: bool) -> None:
 
     response = work(body)
     deleted = f"{response.name}: {render.counted(response.versions, 'version')} deleted"
-    result(response, lambda: click.echo(f"{deleted}, {IN_TRASH}"))
+    result(response, f"{deleted}, {IN_TRASH}")
 
 
 def _delete_folder(name: str, *, asks: bool) -> None:
@@ -378,7 +374,7 @@ def _delete_folder(name: str, *, asks: bool) -> None:
         "added": response.added,
     }
     deleted = f"{render.counted(len(response.files), 'file')} below {name} deleted"
-    result(document, lambda: click.echo(f"{deleted}, {IN_TRASH}"))
+    result(document, f"{deleted}, {IN_TRASH}")
     if why := response.why_not_all(name):
         raise Conflict(why)
 

@@ -410,7 +410,7 @@ def cancel(job: str) -> None:
         cancel_training(job)
         return
     info = work(lambda cluster: cluster.cancel(job))
-    result(info, lambda: click.echo(f"job {info.job}: {info.state}, {info.done} of {info.queries} rows processed"))
+    result(info, f"job {info.job}: {info.state}, {info.done} of {info.queries} rows processed")
 
 
 @command(
@@ -434,7 +434,7 @@ def forget(job: str | None, older_than: float | None, everybody: bool, dry_run: 
         raise usage("give either JOB, or --older-than TIME and its options")
     refuse_training(job)
     whole = work(lambda cluster: cluster.forget(job))
-    result({"job": whole}, lambda: click.echo(f"job {whole} forgotten"))
+    result({"job": whole}, f"job {whole} forgotten")
 
 
 def _forget_old(age_s: float, *, everybody: bool, dry_run: bool, yes: bool) -> None:
@@ -447,9 +447,7 @@ def _forget_old(age_s: float, *, everybody: bool, dry_run: bool, yes: bool) -> N
     gone = work(lambda cluster: cluster.forget_older_than(age_s, all=everybody, dry_run=dry_run))
     count = f"{render.counted(gone.jobs, 'job')} of {'all users' if everybody else 'yours'}"
     size = render.size(gone.stored_bytes)
-    result(
-        gone, lambda: click.echo(f"{count} to forget, with {size}" if dry_run else f"{count} forgotten, {size} freed")
-    )
+    result(gone, f"{count} to forget, with {size}" if dry_run else f"{count} forgotten, {size} freed")
 
 
 @command("retention", section=Section.MODELS, brief="how long jobs stay", example="idunno retention 7d")
@@ -466,7 +464,7 @@ def retention(age_s: float | None, job: str | None) -> None:
     kept_s = work(lambda cluster: cluster.retention(age_s, job=job))
     how_long = f"for {age_text(round(kept_s * 1000))} after finishing" if kept_s else "until it is forgotten"
     which = f"job {job} is" if job else "new jobs are"
-    result({"job": job, "seconds": kept_s}, lambda: click.echo(f"{which} kept {how_long}"))
+    result({"job": job, "seconds": kept_s}, f"{which} kept {how_long}")
     if age_s and not job:
         note("existing jobs keep their retention: `idunno forget --older-than TIME --all` removes old ones now")
 

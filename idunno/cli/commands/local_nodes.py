@@ -223,7 +223,7 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
     where = local_directory(directory)
     what = _purged(where, named=directory is not None, yes=yes) if purge else ""
     response = up_and_down.down(where, purge)
-    result(response, lambda: click.echo(_stopped(response, where, what)))
+    result(response, _stopped(response, where, what))
     if response["elsewhere"]:
         names = ", ".join(response["elsewhere"])
         kept = "; nothing was stopped or deleted" if purge else ""
@@ -372,12 +372,7 @@ def join(
     finally:
         if beside is not None:
             end_token(where, beside)
-    result(
-        response,
-        lambda: click.echo(
-            f"{response['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`"
-        ),
-    )
+    result(response, f"{response['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`")
 
 
 def _read_token() -> str:

@@ -201,7 +201,7 @@ def leave(name: str | None) -> None:
         return await leaving
 
     response = work(body)
-    result(response, lambda: click.echo(f"{response.name} has left: {response.text}"))
+    result(response, f"{response.name} has left: {response.text}")
 
 
 async def _check_files(cluster: Cluster, name: str) -> None:
@@ -241,7 +241,7 @@ def remove(name: str, *, give_up_files: bool) -> None:
         return await cluster.remove(name)
 
     response = work(body)
-    result(response, lambda: click.echo(f"{response.name} was removed: {response.text}"))
+    result(response, f"{response.name} was removed: {response.text}")
 
 
 @command("pause", section=Section.CLUSTER, brief="give a node no work", example="idunno pause n3 --until 18:00")
@@ -267,7 +267,7 @@ def pause(name: str, until: datetime | timedelta | None) -> None:
 
     response = work(body)
     ends = f"until {_local_time(response.until)}" if response.until else f"until `idunno resume {response.name}`"
-    result(response, lambda: click.echo(f"{response.name} gets no work {ends}"))
+    result(response, f"{response.name} gets no work {ends}")
 
 
 def without_workers(models: Sequence[ModelInfo], resting: Collection[str]) -> list[str]:
@@ -285,7 +285,7 @@ def _local_time(iso: str) -> str:
 def resume(name: str) -> None:
     """Assign tasks to NODE again after `idunno pause`."""
     response = work(lambda cluster: cluster.resume(name))
-    result(response, lambda: click.echo(f"{response.name} gets work"))
+    result(response, f"{response.name} gets work")
 
 
 @command("upgrade", section=Section.CLUSTER, brief="finish an upgrade", example="idunno upgrade --check")

@@ -296,7 +296,7 @@ def _show_plan(name: str, path: str, **arguments: Any) -> None:
     left_out = [f"  {line}" for line in summary(plan.left_out, plan.files)]
     lines += [*["left out:"] * bool(left_out), *left_out]
     lines += [line for text in plan.warnings for line in f"warning: {text}".split("\n")]
-    result(plan, lambda: click.echo("\n".join(map(render.printable, lines))))
+    result(plan, "\n".join(map(render.printable, lines)))
 
 
 def _untried(info: ModelInfo, signature: Signature) -> str:
@@ -340,7 +340,7 @@ def show_deployed(info: ModelInfo, began: float, **more: object) -> None:
         "seconds": seconds_since(began),
         **more,
     }
-    result(document, lambda: click.echo(f"{info.model} version {info.version} is {info.state} on {', '.join(ready)}"))
+    result(document, f"{info.model} version {info.version} is {info.state} on {', '.join(ready)}")
 
 
 @command("rollback", section=Section.MODELS, brief="go back one version", example="idunno rollback digits")
@@ -361,7 +361,7 @@ def rollback(name: str, to: int | None) -> None:
 def restart(name: str) -> None:
     """Replace the processes of the model NAME one by one, and retry its failed workers now."""
     nodes = work(lambda cluster: cluster.restart(name))
-    result({"model": name, "nodes": nodes}, lambda: click.echo(f"{name} restarted on {', '.join(nodes)}"))
+    result({"model": name, "nodes": nodes}, f"{name} restarted on {', '.join(nodes)}")
 
 
 @command("undeploy", section=Section.MODELS, brief="delete a model", example="idunno undeploy digits")
@@ -382,13 +382,13 @@ def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
         lines = f"this would permanently delete from {name}: {deleted_in_words(planned)}"
         lines += f"\nit would break {users}" if (users := users_in_words(planned)) else ""
         if dry_run:
-            result(planned, lambda: click.echo(lines))
+            result(planned, lines)
             return
         note(f"{lines}\n`idunno export --models DIR` keeps a copy of the serving version")
         agree(f"Undeploy {name}?")
         if_unused = not users  # the user has not agreed to break what began to use it meanwhile
     removal = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, told=note))
-    result(removal, lambda: click.echo(f"{name} undeployed"))
+    result(removal, f"{name} undeployed")
 
 
 @command("models", section=Section.MODELS, brief="list or show models", example="idunno models digits")
@@ -514,10 +514,7 @@ def times(model: str) -> None:
 def batch_size(model: str, size: int) -> None:
     """Set the batch size of MODEL: each new task of its jobs gets B rows."""
     info = work(lambda cluster: cluster.batch_size(model, size))
-    result(
-        _model_json(info),
-        lambda: click.echo(f"{info.model}: {render.counted(info.batch_size, 'row')} per task"),
-    )
+    result(_model_json(info), f"{info.model}: {render.counted(info.batch_size, 'row')} per task")
 
 
 @command("assignments", section=Section.MODELS, brief="what each worker does", example="idunno assignments")

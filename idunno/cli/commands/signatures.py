@@ -71,7 +71,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
     document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
     document |= {"urls": urls} if urls else {}
     document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
-    result(document, lambda: click.echo("\n".join(map(render.printable, page))))
+    result(document, "\n".join(map(render.printable, page)))
 
 
 def _json(found: ModelSignature) -> dict[str, Any]:

@@ -172,7 +172,7 @@ def token_revoke(token_id: str) -> None:
     """Revoke the token or key ID; a unique prefix is enough. Nodes and users that have already used
     a token keep their access."""
     whole = work(lambda cluster: cluster.revoke_token(token_id))
-    result({"id": whole}, lambda: click.echo(f"token {whole} revoked"))
+    result({"id": whole}, f"token {whole} revoked")
 
 
 @group(
@@ -212,7 +212,7 @@ def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
             agree("Release the name, and give all that to whoever logs in under it next?")
     done = work(lambda cluster: cluster.revoke_user(name, keep_name=keep_name))
     what = "released" if done.released else "revoked" if done.changed else "is revoked already"
-    result(done, lambda: click.echo(f"{name} {what}"))
+    result(done, f"{name} {what}")
     if not done.released:
         note(f"the name stays taken, and owns {owned_in_words(done.owns)}")
     if done.owns and (done.owns.models or done.owns.applications or done.owns.schedules or done.owns.files):

@@ -98,7 +98,7 @@ def trash_restore(name: str) -> None:
             raise
 
     response = work(body)
-    result(response, lambda: click.echo(f"{response.name}: {render.counted(response.versions, 'version')} restored"))
+    result(response, f"{response.name}: {render.counted(response.versions, 'version')} restored")
 
 
 def _restore_folder(name: str) -> None:
@@ -114,7 +114,7 @@ def _restore_folder(name: str) -> None:
         "versions": sum(file.versions for file in response.files),
         "refused": {file: str(error) for file, error in response.refused.items()},
     }
-    result(document, lambda: click.echo(f"{render.counted(len(response.files), 'file')} below {name} restored"))
+    result(document, f"{render.counted(len(response.files), 'file')} below {name} restored")
     if response.refused:
         why, kept = next(iter(response.refused.values())), render.counted(len(response.refused), "file")
         raise Conflict(f"{kept} below {name} could not be restored, the first because: {why}")
@@ -138,10 +138,7 @@ def trash_empty(prefix: str | None) -> None:
     response = work(lambda cluster: cluster.empty_trash(prefix or ""))
     document = {"versions": response.versions, "size": response.size}
     gone = render.counted(response.versions, "version")
-    result(
-        document,
-        lambda: click.echo(f"{gone}, {render.size(response.size)}, permanently deleted"),
-    )
+    result(document, f"{gone}, {render.size(response.size)}, permanently deleted")
 
 
 @command("repair", section=Section.FILES, brief="show missing copies", example="idunno repair")
@@ -195,7 +192,7 @@ def scrub(node: str | None) -> None:
     response = work(lambda cluster: cluster.scrub(node or ""))
     for why in response.failed:
         note(f"not started on {why}")
-    result(response, lambda: click.echo(f"started on {', '.join(response.nodes) or 'no node'}; see `idunno repair`"))
+    result(response, f"started on {', '.join(response.nodes) or 'no node'}; see `idunno repair`")
 
 
 COMMANDS = [trash, retain, repair, scrub]

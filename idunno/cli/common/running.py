@@ -179,13 +179,17 @@ def note(text: str) -> None:
         click.echo("\n".join(lines), err=True, file=sys.stderr)
 
 
-def result(value: Any, show: Callable[[], None]) -> None:
-    """Print the command's result: with --json as one JSON document, otherwise by `show`."""
+def result(value: Any, show: str | Callable[[], None]) -> None:
+    """Print the command's result: with --json as one JSON document, otherwise `show`, which is the
+    text or a function that prints it."""
     if settings().json:
         json_line(value)
         return
     with printing():
-        show()
+        if isinstance(show, str):
+            click.echo(show)
+        else:
+            show()
 
 
 def json_line(value: Any) -> None:

@@ -37,13 +37,13 @@ def track(model: str, task: str, **options: Any) -> None:
         if given:
             raise usage(f"--{next(iter(given))} does not apply to `off`: omit it")
         work(lambda cluster: cluster.untrack(model))
-        result({"model": model}, lambda: click.echo(f"{model} keeps no predictions"))
+        result({"model": model}, f"{model} keeps no predictions")
         return
     found = work(lambda cluster: cluster.track(model, task, **given))
     if work(lambda cluster: _is_hidden_model(cluster, model)):
         note(f"this tracks the model {model}, wherever it is called; the application of that name is app:{model}")
     kept = f"{render.counted(found.days, 'day')}, in at most {found.megabytes} MB"
-    result(found, lambda: click.echo(f"{model} keeps its predictions for {kept}; give labels with `idunno feedback`"))
+    result(found, f"{model} keeps its predictions for {kept}; give labels with `idunno feedback`")
 
 
 async def _is_hidden_model(cluster: Cluster, name: str) -> bool:
@@ -75,7 +75,7 @@ def feedback(ctx: click.Context, /, model: str, file: str, **options: Any) -> No
     found, accuracy = work(body)
     if found.note:
         note(found.note)
-    result(found, lambda: click.echo("\n".join(map(render.printable, (*_counts(found), *lines(accuracy))))))
+    result(found, "\n".join(map(render.printable, (*_counts(found), *lines(accuracy)))))
     if not found.matched:
         ctx.exit(1)
 

@@ -20,7 +20,7 @@ def dashboard(sign_out: bool) -> None:
     week."""
     if sign_out:
         work(lambda cluster: cluster.end_sign_ins())
-        result({"signed_out": True}, lambda: click.echo("all links are invalid, and all users are signed out"))
+        result({"signed_out": True}, "all links are invalid, and all users are signed out")
         return
     link = work(lambda cluster: cluster.dashboard_link())
 

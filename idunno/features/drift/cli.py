@@ -50,7 +50,7 @@ def drift(
 
     found = work(body)
     page = [*lines(found), *([] if found.days else [f"{name} has had no rows in the last week"])]
-    result(found, lambda: click.echo("\n".join(map(render.printable, page))))
+    result(found, "\n".join(map(render.printable, page)))
 
 
 async def if_allowed(cluster: Cluster, model: str) -> Drift | None:

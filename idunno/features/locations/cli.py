@@ -47,7 +47,7 @@ def add(url: str, write: tuple[str, ...], users: tuple[str, ...]) -> None:
 
     check = work(body)
     text = f"{_described(new)}; checked on {render.counted(len(check.nodes), 'node')}"
-    result(check, lambda: click.echo(render.printable(text)))
+    result(check, render.printable(text))
     for warning in check.warnings:
         note(f"warning: {warning}")
 
@@ -70,7 +70,7 @@ def ls() -> None:
 def rm(url: str) -> None:
     """Remove the location URL. Its files stay, and jobs that need it fail."""
     work(lambda cluster: cluster.remove_location(url))
-    result({"url": url}, lambda: click.echo(render.printable(f"{url} removed")))
+    result({"url": url}, render.printable(f"{url} removed"))
 
 
 COMMANDS = (location,)

@@ -51,7 +51,7 @@ def _ports(granted: NetworkGrant) -> str:
 
 def _show(granted: NetworkGrant) -> None:
     what = f"may deploy with --network {_ports(granted)}, which reaches any host" if granted.ports else "has no ports"
-    result(granted, lambda: click.echo(render.printable(f"{granted.user} {what}")))
+    result(granted, render.printable(f"{granted.user} {what}"))
 
 
 COMMANDS = (network,)

@@ -24,7 +24,7 @@ def add(url: str, heartbeat: bool) -> None:
     """
     url = read_secret("URL", "notify add") if url == "-" else url
     name = work(lambda cluster: cluster.add_notification(url, heartbeat=heartbeat))
-    result({"name": name}, lambda: click.echo(f"{name} added; try it with `idunno notify test`"))
+    result({"name": name}, f"{name} added; try it with `idunno notify test`")
 
 
 @notify.command("ls", example="idunno notify ls")
@@ -40,7 +40,7 @@ def ls() -> None:
 def rm(name: str) -> None:
     """Remove the target NAME."""
     work(lambda cluster: cluster.remove_notification(name))
-    result({"name": name}, lambda: click.echo(f"{name} removed"))
+    result({"name": name}, f"{name} removed")
 
 
 @notify.command("test", example="idunno notify test")
@@ -50,7 +50,7 @@ def test() -> None:
     lines = [f"{one.name}: {one.error or 'delivered'}" for one in targets]
     if not targets or any(one.error for one in targets):
         raise Unavailable("; ".join(lines) or "there is no target: run `idunno notify add`")
-    result(targets, lambda: click.echo("\n".join(lines)))
+    result(targets, "\n".join(lines))
 
 
 COMMANDS = (notify,)

@@ -87,7 +87,7 @@ def _say(done: str, change: OwnerChange, all_of: str | None = None) -> None:
 
     owned = Owned(change.models, change.applications, change.files, change.jobs, change.schedules)
     what = f"all that {all_of} owns" if all_of else owned_in_words(owned)
-    result(change, lambda: click.echo(render.printable(f"{done}: {what}")))
+    result(change, render.printable(f"{done}: {what}"))
 
 
 COMMANDS = (owner,)

@@ -96,12 +96,12 @@ def accept(name: str) -> None:
 def rm(name: str) -> None:
     """Remove the schedule NAME. Its output stays, and a run in progress goes on."""
     work(lambda cluster: cluster.remove_schedule(name))
-    result({"name": name}, lambda: click.echo(f"{name} removed"))
+    result({"name": name}, f"{name} removed")
 
 
 def _say(info: ScheduleInfo) -> None:
     state = f"runs next at {_minute(info.next_run)}" if info.next_run else f"is {info.state}"
-    result(info, lambda: click.echo(f"{info.name} {state}"))
+    result(info, f"{info.name} {state}")
     if info.runs_as not in ("", info.owner):
         note(f"it belongs to {info.owner}, and runs as {info.runs_as}")
     if info.reason:

@@ -30,7 +30,7 @@ def set_secret(name: str) -> None:
         raise usage("give only the name, and the value at the prompt or on standard input: others can see arguments")
     value = read_secret(f"value of {check_name(name)}", f"secret set {name}")
     work(lambda cluster: cluster.set_secret(name, value, told=note))
-    result({"name": name}, lambda: click.echo(f"{name} is set"))
+    result({"name": name}, f"{name} is set")
 
 
 def read_secret(prompt: str, command: str) -> str:
@@ -62,7 +62,7 @@ def ls() -> None:
 def rm(name: str, force: bool) -> None:
     """Remove the secret NAME."""
     work(lambda cluster: cluster.remove_secret(name, force=force))
-    result({"name": name}, lambda: click.echo(f"{name} removed"))
+    result({"name": name}, f"{name} removed")
 
 
 COMMANDS = (secret,)

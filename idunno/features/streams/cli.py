@@ -70,7 +70,7 @@ def ls() -> None:
 def pause(name: str) -> None:
     """Stop the stream NAME after its current batch, until it is resumed."""
     work(lambda cluster: cluster.pause_stream(name))
-    result({"name": name}, lambda: click.echo(f"{name} paused"))
+    result({"name": name}, f"{name} paused")
 
 
 @stream.command("resume", example="idunno stream resume scores")
@@ -86,11 +86,11 @@ def resume(name: str) -> None:
 def rm(name: str) -> None:
     """Remove the stream NAME. Its topics and offsets stay in the broker."""
     work(lambda cluster: cluster.remove_stream(name))
-    result({"name": name}, lambda: click.echo(f"{name} removed"))
+    result({"name": name}, f"{name} removed")
 
 
 def _say(info: StreamInfo) -> None:
-    result(info, lambda: click.echo(render.stream_state(info)))
+    result(info, render.stream_state(info))
 
 
 def _show(streams: Sequence[StreamInfo]) -> None:

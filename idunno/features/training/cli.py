@@ -117,7 +117,7 @@ def refuse_training(job: str) -> None:
 
 def cancel_training(training: str) -> None:
     info = work(lambda cluster: cluster.cancel_training(training))
-    result(info, lambda: click.echo(f"{info.training}: {info.state}"))
+    result(info, f"{info.training}: {info.state}")
 
 
 def _show(line: str) -> None:
@@ -126,7 +126,7 @@ def _show(line: str) -> None:
 
 def _say(info: TrainingInfo) -> None:
     deployed = f"{info.model} version {info.version} is trained and deployed"
-    result(info, lambda: click.echo(deployed if info.state == "success" else info.training))
+    result(info, deployed if info.state == "success" else info.training)
 
 
 COMMANDS = (train, trainings)
