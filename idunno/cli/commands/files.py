@@ -281,7 +281,7 @@ def get_versions(name: str, count: int, local: str) -> None:
 def versions(name: str) -> None:
     """List the versions of NAME, newest first, and the nodes that hold each."""
     rows = work(lambda cluster: cluster.versions(name))
-    result(rows, lambda: render.table_of(rows, ["version", "size", "created", "replicas", "owner"]))
+    result(rows, lambda: render.table_of(rows, "version", "size", "created", "replicas", "owner"))
 
 
 @command("ls", section=Section.FILES, brief="list files", example="idunno ls photos/")
@@ -294,7 +294,7 @@ def ls(prefix: str, system: bool, long: bool) -> None:
     """List the files whose names begin with PREFIX."""
     rows = work(lambda cluster: cluster.ls(prefix, system=system, long=long))
     columns = ["name", "version", "size", "created"] + (["versions", "logical", "stored"] if long else []) + ["owner"]
-    result(rows, lambda: render.table_of(rows, columns, spare=("created", "version", "owner") if long else ("owner",)))
+    result(rows, lambda: render.table_of(rows, *columns, spare=("created", "version", "owner") if long else ("owner",)))
 
 
 @command("where", section=Section.FILES, brief="nodes that have a file", example="idunno where photos/1.jpg")
@@ -313,9 +313,7 @@ def where(name: str) -> None:
         wanted, found = response.copies_wanted, response.copies_found
         copies = f"{found} of {wanted} copies" if found <= wanted else f"{found} copies, {wanted} are wanted"
         click.echo(f"{render.printable(response.name)} version {response.version}: {copies}")
-        render.table(
-            ["block", "size", "nodes"], [(block.block[:16], block.size, block.nodes) for block in response.blocks]
-        )
+        render.table_of(response.blocks, ("block", lambda row: row.block[:16]), "size", "nodes")
 
     result(document, show)
 
@@ -325,7 +323,7 @@ def where(name: str) -> None:
 def store(node: str | None) -> None:
     """List the files that have a block on NODE (default: the connected node)."""
     response = work(lambda cluster: cluster.store(node or ""))
-    result(response.files, lambda: render.table_of(response.files, ["name", "version", "size"]))
+    result(response.files, lambda: render.table_of(response.files, "name", "version", "size"))
 
 
 @command("delete", section=Section.FILES, brief="move to the trash", example="idunno delete photos/1.jpg")

@@ -363,43 +363,21 @@ def jobs(everybody: bool) -> None:
         return list(merge(found, await trainings_as_jobs(cluster, everybody=everybody), key=lambda row: row.submitted))
 
     rows = work(body)
-    result(
-        rows,
-        lambda: render.table(
-            [
-                "job",
-                "client",
-                "model",
-                "state",
-                "rows",
-                "done",
-                "errors",
-                "stored",
-                "submitted",
-                "kept until",
-                "reason",
-            ],
-            [
-                (
-                    row.job,
-                    row.client,
-                    row.model,
-                    row.state,
-                    row.queries,
-                    row.done,
-                    row.errors,
-                    None if row.stored_bytes is None else render.size(row.stored_bytes),
-                    row.submitted,
-                    row.kept_until,
-                    row.reason,
-                )
-                for row in rows
-            ],
-            ids=("job", "reason"),
-            spare=("kept until", "reason", "submitted", "client", "errors", "stored"),
-            reason="reason",
-        ),
-    )
+    columns: list[render.Column[JobInfo]] = [
+        "job",
+        "client",
+        "model",
+        "state",
+        ("rows", lambda row: row.queries),
+        "done",
+        "errors",
+        ("stored", lambda row: None if row.stored_bytes is None else render.size(row.stored_bytes)),
+        "submitted",
+        ("kept until", lambda row: row.kept_until),
+        "reason",
+    ]
+    spare = ("kept until", "reason", "submitted", "client", "errors", "stored")
+    result(rows, lambda: render.table_of(rows, *columns, ids=("job", "reason"), spare=spare, reason="reason"))
 
 
 @command("cancel", section=Section.MODELS, brief="stop a job", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")

@@ -42,7 +42,7 @@ def members(only_self: bool, events: bool) -> None:
         if only_self:
             raise usage("give either --events or --self, not both")
         changes = work(lambda cluster: cluster.member_events())
-        result(changes, lambda: render.table_of(changes, ["time", "event", "name", "reason", "accuser"]))
+        result(changes, lambda: render.table_of(changes, "time", "event", "name", "reason", "accuser"))
         return
 
     async def body(cluster: Cluster) -> list[Member]:
@@ -296,7 +296,7 @@ def upgrade(*, check: bool) -> None:
     response = work(lambda cluster: cluster.upgrade(check=check))
 
     def show() -> None:
-        render.table_of(response.nodes, ["name", "software", "supports", "why"])
+        render.table_of(response.nodes, "name", "software", "supports", "why")
         click.echo(f"state machine version {response.version}, newest known {response.next}")
         note(response.why)
 

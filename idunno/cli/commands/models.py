@@ -405,28 +405,19 @@ def models(name: str | None, as_toml: bool) -> None:
     if as_toml:
         raise usage("--toml needs a model: `idunno models NAME --toml`")
     rows, lost = work(_models)
-    result(
-        [_model_json(row) for row in rows],
-        lambda: render.table(
-            ["model", "version", "state", "workers", "batch size", "weight", "runtime", "owner", "reason"],
-            [
-                (
-                    row.model,
-                    row.version,
-                    render.model_state(row),
-                    _serving(row),
-                    row.batch_size or "auto",
-                    row.weight,
-                    row.runtime,
-                    row.owner,
-                    row.reason,
-                )
-                for row in rows
-            ],
-            spare=("reason", "runtime", "weight", "batch size", "owner"),
-            reason="reason",
-        ),
-    )
+    columns: list[render.Column[ModelInfo]] = [
+        "model",
+        "version",
+        ("state", render.model_state),
+        ("workers", _serving),
+        ("batch size", lambda row: row.batch_size or "auto"),
+        "weight",
+        "runtime",
+        "owner",
+        "reason",
+    ]
+    spare = ("reason", "runtime", "weight", "batch size", "owner")
+    result([_model_json(row) for row in rows], lambda: render.table_of(rows, *columns, spare=spare, reason="reason"))
     if lost is not None:
         note("this is one node's last known state, and may be out of date")
         raise lost
@@ -521,19 +512,13 @@ def batch_size(model: str, size: int) -> None:
 def assignments() -> None:
     """Show which models each worker holds, and its current task with the start time."""
     rows = work(lambda cluster: cluster.assignments())
-    columns = ["node", "role", "state", "models", "task", "since"]
+    columns: list[render.Column[WorkerRow]] = ["node", "role", "state", "models", "task", "since"]
     columns += ["paused"] if any(row.paused for row in rows) else []
     # Of interest only where a worker has not loaded all that it holds.
-    columns[4:4] = ["loaded", "memory"] if any(row.memory and len(row.loaded) < len(row.models) for row in rows) else []
-    cells = [[_cell(row, column) for column in columns] for row in rows]
+    if any(row.memory and len(row.loaded) < len(row.models) for row in rows):
+        columns[4:4] = ["loaded", ("memory", render.model_memory)]
     spare = ("paused", "memory", "loaded", "since", "state")
-    result(rows, lambda: render.table(columns, cells, ids=("task",), spare=spare, reason="paused"))
-
-
-def _cell(row: WorkerRow, column: str) -> object:
-    if column == "memory":
-        return f"{render.size(row.memory_used)} of {render.size(row.memory)}" if row.memory else ""
-    return getattr(row, column)
+    result(rows, lambda: render.table_of(rows, *columns, ids=("task",), spare=spare, reason="paused"))
 
 
 @command("explain", section=Section.MODELS, brief="why something waits", example="idunno explain digits")

@@ -188,7 +188,7 @@ def users(ctx: click.Context) -> None:
     if ctx.invoked_subcommand is not None:
         return
     rows = work(lambda cluster: cluster.users())
-    result(rows, lambda: render.table_of(rows, ["name", "role", "since", "state"]))
+    result(rows, lambda: render.table_of(rows, "name", "role", "since", "state"))
 
 
 @users.command("revoke", example="idunno users revoke alice")

@@ -114,7 +114,7 @@ def _machines(snapshot: Screen) -> _Section:
     rows = []
     for member in sorted(snapshot.members, key=lambda member: member.state == "active" and not member.problem):
         worker = workers.get(member.name) or WorkerRow(member.name, member.role, [], None, None)
-        memory = f"{render.size(worker.memory_used)} of {render.size(worker.memory)}" if worker.memory else ""
+        memory = render.model_memory(worker)
         state = "paused" if member.paused and member.state == "active" else member.state
         task = render.short_ids(worker.task or "")
         rows.append([member.name, state, member.role, task, memory, member.problem or ", ".join(worker.loaded)])

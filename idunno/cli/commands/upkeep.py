@@ -13,7 +13,7 @@ from idunno.cli.common.running import can_ask, note, result, usage, work
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.files.folders import FolderRestored
-    from idunno.sdfs.core.api import RestoreResponse
+    from idunno.sdfs.core.api import RestoreResponse, TrashRow
 
 
 @command(
@@ -64,17 +64,9 @@ def trash() -> None:
 def trash_ls(prefix: str) -> None:
     """List the files in the trash whose names begin with PREFIX, oldest first."""
     rows = work(lambda cluster: cluster.trash(prefix))
-    result(
-        rows,
-        lambda: render.table(
-            ["name", "versions", "size", "deleted", "by", "purged"],
-            [
-                (row.name, row.versions, row.size, row.deleted, "retention" if row.expired else row.by, row.purged)
-                for row in rows
-            ],
-            spare=("deleted", "by", "versions"),
-        ),
-    )
+    by: render.Column[TrashRow] = ("by", lambda row: "retention" if row.expired else row.by)
+    spare = ("deleted", "by", "versions")
+    result(rows, lambda: render.table_of(rows, "name", "versions", "size", "deleted", by, "purged", spare=spare))
 
 
 @trash.command("restore", example="idunno trash restore notes.txt")

@@ -11,7 +11,8 @@ import contextlib
 import re
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import click
 
@@ -20,7 +21,7 @@ from idunno.base.text import escaped
 if TYPE_CHECKING:
     from idunno.client.serving.signatures import ModelSignature
     from idunno.features.streams.api import StreamInfo
-    from idunno.scheduler.api.calls import ModelInfo
+    from idunno.scheduler.api.calls import ModelInfo, WorkerRow
 
 PAD_MAX: Final = 60
 """The most characters to which a column is padded. Names and reasons are rarely longer."""
@@ -34,6 +35,10 @@ commands accept an id of this length."""
 NAMES_SHOWN: Final = 5
 
 _JOB_ID: Final = re.compile(r"\b[0-9a-f]{32}\b")
+
+T = TypeVar("T")
+Column: TypeAlias = str | tuple[str, Callable[[T], object]]
+"""An attribute of the rows, or a title with the function that gives a row's value."""
 
 
 def table(
@@ -64,9 +69,14 @@ def table(
         click.echo("  ".join(cells).rstrip())
 
 
-def table_of(rows: Sequence[object], columns: Sequence[str], *, spare: Sequence[str] = (), reason: str = "") -> None:
-    """A `table` whose columns are attributes of the rows."""
-    table(columns, [[getattr(row, column) for column in columns] for row in rows], spare=spare, reason=reason)
+def table_of(
+    rows: Sequence[T], *columns: Column[T], ids: Collection[str] = (), spare: Sequence[str] = (), reason: str = ""
+) -> None:
+    """A `table` with one object in each row."""
+    getters: dict[str, Callable[[T], object]]
+    getters = dict((column, attrgetter(column)) if isinstance(column, str) else column for column in columns)
+    cells = [[get(row) for get in getters.values()] for row in rows]
+    table(list(getters), cells, ids=ids, spare=spare, reason=reason)
 
 
 class _Table(NamedTuple):
@@ -166,6 +176,10 @@ printable = escaped
 
 def model_state(model: ModelInfo | ModelSignature) -> str:
     return "loading" if model.loading else model.state
+
+
+def model_memory(worker: WorkerRow) -> str:
+    return f"{size(worker.memory_used)} of {size(worker.memory)}" if worker.memory else ""
 
 
 def stream_state(info: StreamInfo) -> str:

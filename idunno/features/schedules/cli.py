@@ -113,39 +113,22 @@ def _minute(time: str | None) -> str | None:
 
 
 def _show(schedules: Sequence[ScheduleInfo]) -> None:
-    columns = [
+    columns: list[render.Column[ScheduleInfo]] = [
         "name",
         "owner",
-        "runs as",
-        "model",
-        "output",
-        "cron",
+        ("runs as", lambda info: info.runs_as),
+        ("model", lambda info: info.dataset.model),
+        ("output", lambda info: info.dataset.output),
+        ("cron", lambda info: f"{info.cron} {info.time_zone}"),
         "state",
-        "next run",
-        "last run",
-        "result",
-        "job",
-        "reason",
-    ]
-    rows = [
-        (
-            info.name,
-            info.owner,
-            info.runs_as,
-            info.dataset.model,
-            info.dataset.output,
-            f"{info.cron} {info.time_zone}",
-            info.state,
-            _minute(info.next_run),
-            _minute(info.last_run),
-            info.last_state or None,
-            info.job or None,
-            info.reason or info.last_error,
-        )
-        for info in schedules
+        ("next run", lambda info: _minute(info.next_run)),
+        ("last run", lambda info: _minute(info.last_run)),
+        ("result", lambda info: info.last_state or None),
+        ("job", lambda info: info.job or None),
+        ("reason", lambda info: info.reason or info.last_error),
     ]
     spare = ["reason", "output", "last run", "cron", "runs as", "model", "owner"]
-    render.table(columns, rows, ids=("job", "reason"), spare=spare, reason="reason")
+    render.table_of(schedules, *columns, ids=("job", "reason"), spare=spare, reason="reason")
 
 
 COMMANDS = (schedule,)

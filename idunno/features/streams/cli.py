@@ -94,22 +94,18 @@ def _say(info: StreamInfo) -> None:
 
 
 def _show(streams: Sequence[StreamInfo]) -> None:
-    columns = ["name", "model", "state", "node", "lag", "succeeded", "dead letters", "takeovers", "reason"]
-    rows = [
-        (
-            one.name,
-            one.model,
-            one.state,
-            one.node or None,
-            one.lag,
-            one.succeeded,
-            one.failed,
-            one.takeovers,
-            one.reason,
-        )
-        for one in streams
+    columns: list[render.Column[StreamInfo]] = [
+        "name",
+        "model",
+        "state",
+        ("node", lambda info: info.node or None),
+        "lag",
+        "succeeded",
+        ("dead letters", lambda info: info.failed),
+        "takeovers",
+        "reason",
     ]
-    render.table(columns, rows, spare=["reason", "takeovers", "model"], reason="reason")
+    render.table_of(streams, *columns, spare=["reason", "takeovers", "model"], reason="reason")
 
 
 COMMANDS = (stream,)
