@@ -12,7 +12,7 @@ import click
 from idunno.base.text import some_of
 from idunno.cli.commands.models import show_deployed
 from idunno.cli.common import owners, render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, settings
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, settings, stated
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
 
@@ -99,16 +99,7 @@ def show_application(name: str) -> None:
     metavar="KEY=TEXT",
     help="Attach a label of your own; may be repeated.",
 )
-def app_set(
-    name: str,
-    stages: tuple[str, ...],
-    latency_ms: float | None,
-    default: str | None,
-    input_type: str | None,
-    cache: float | None,
-    durable: bool,
-    labels: tuple[str, ...],
-) -> None:
+def app_set(name: str, default: str | None, cache: float | None, labels: tuple[str, ...], **options: Any) -> None:
     """Create or replace the application NAME. The output of each STAGE is the input of the next.
 
     \b
@@ -124,15 +115,9 @@ def app_set(
 
     async def body(cluster: Cluster) -> tuple[bool, Application]:
         awaited = {model for one in await cluster.applications(name) for model in one.awaited}
+        labelled = dict(label.partition("=")[::2] for label in labels)
         changed = await cluster.set_application(
-            name,
-            stages,
-            latency_ms=latency_ms or 0.0,
-            default=_value(default),
-            input_type=input_type or "",
-            cache_s=math.ceil(cache or 0),
-            durable=durable,
-            labels=dict(label.partition("=")[::2] for label in labels),
+            name, default=_value(default), cache_s=math.ceil(cache or 0), labels=labelled, **stated(options)
         )
         models, made = {info.model: info for info in await cluster.models()}, await cluster.application(name)
         if name in models:

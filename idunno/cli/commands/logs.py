@@ -10,7 +10,7 @@ import click
 from click.core import ParameterSource
 
 from idunno.cli.common import render
-from idunno.cli.common.options import MODEL, NODE, Moment, Section, Text, command, settings
+from idunno.cli.common.options import MODEL, NODE, Moment, Section, Text, command, settings, stated
 from idunno.cli.common.running import json_line, note, usage, work
 from idunno.features.model_logs.cli import show_model_log
 
@@ -52,8 +52,12 @@ COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
     metavar="N",
     help="Print N lines before and after each match.",
 )
-@click.option("--since", type=Moment(), metavar="T", help="Only lines since T: ISO time (UTC), or how long ago (10m).")
-@click.option("--until", type=Moment(past=False), metavar="T", help="Only lines until T, written as for --since.")
+@click.option(
+    "--since", "since_ms", type=Moment(), metavar="T", help="Only lines since T: ISO time (UTC), or how long ago (10m)."
+)
+@click.option(
+    "--until", "until_ms", type=Moment(past=False), metavar="T", help="Only lines until T, written as for --since."
+)
 @click.option(
     "--level", type=click.Choice(LEVELS, case_sensitive=False), default=None, help="Only lines of this level and above."
 )
@@ -72,27 +76,11 @@ COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
     metavar="GLOB",
     help="Search these files on each machine instead (admins only). A relative path starts at the node's log directory.",
 )
-def grep(
-    pattern: str,
-    count_only: bool,
-    ignore_case: bool,
-    invert: bool,
-    after: int | None,
-    before: int | None,
-    around: int,
-    since: int | None,
-    until: int | None,
-    level: str | None,
-    nodes: tuple[str, ...],
-    limit: int,
-    by_time: bool,
-    files: str | None,
-    is_readable: bool = False,
-) -> None:
+def grep(pattern: str, around: int, is_readable: bool = False, **options: Any) -> None:
     """Search the logs of all nodes for the regular expression PATTERN. For a node that is down, the
     last lines are searched in the copies that other nodes keep."""
     found: list[Line] = []
-    as_json = settings().json
+    as_json, files = settings().json, options["files"]
 
     def on_lines(lines: list[Line]) -> None:
         if as_json:
@@ -101,28 +89,11 @@ def grep(
         for line in lines:
             click.echo(_readable(line) if is_readable else _raw(line, with_file=bool(files)))
 
-    async def body(cluster: Cluster) -> QueryResponse:
-        return await cluster.grep(
-            pattern,
-            on_lines,
-            ignore_case=ignore_case,
-            invert=invert,
-            count_only=count_only,
-            before=around if before is None else before,
-            after=around if after is None else after,
-            since_ms=since,
-            until_ms=until,
-            level=level or "",
-            nodes=nodes,
-            limit=limit,
-            by_time=by_time,
-            files=files or "",
-        )
-
-    response = work(body)
+    query: dict[str, Any] = {"before": around, "after": around} | stated(options)
+    response = work(lambda cluster: cluster.grep(pattern, on_lines, **query))
     if as_json:
         json_line(_document(found, response))
-    elif count_only:
+    elif options["count_only"]:
         for node, count in sorted(response.counts.items()):
             click.echo(f"{node}: {count}{' (gone)' if node in response.gone else ''}")
     _summary(response, with_counts=not is_readable or not any(response.counts.values()))
@@ -186,7 +157,7 @@ async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is
     from idunno.grep.follow import Follower
 
     filters = {name: options[name] for name in ("ignore_case", "invert", "level", "nodes", "limit") if options[name]}
-    follower = Follower(options["since"])
+    follower = Follower(options["since_ms"])
     silent = set[str]()
     while True:
         began_ms = time.time_ns() // 1_000_000
@@ -220,11 +191,11 @@ def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: 
             raise usage("--model takes no pattern or filter: pipe its output into grep")
         work(lambda cluster: show_model_log(cluster, model, follow=follow))
         return
-    if follow and any(options[name] for name in ("count_only", "after", "before", "around", "until", "files")):
+    if follow and any(options[name] for name in ("count_only", "after", "before", "around", "until_ms", "files")):
         raise usage("--follow does not work with --count, -A, -B, -C, --until or --files")
     is_readable = pattern is None and sys.stdout.isatty() and not (settings().json or options["files"])
-    if (pattern is None or follow) and options["since"] is None and options["files"] is None:
-        options["since"] = max(0, (options["until"] or time.time_ns() // 1_000_000) - RECENT_MINUTES * 60_000)
+    if (pattern is None or follow) and options["since_ms"] is None and options["files"] is None:
+        options["since_ms"] = max(0, (options["until_ms"] or time.time_ns() // 1_000_000) - RECENT_MINUTES * 60_000)
         note(f"showing the last {RECENT_MINUTES} minutes; use --since for more")
     if pattern is None:
         pattern, options["by_time"] = "^", True

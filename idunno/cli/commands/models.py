@@ -11,8 +11,8 @@ import click
 from idunno.base.compat import batch_rejection_in, unanswered_replay_in
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import attention, owners, render
-from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
-from idunno.cli.common.project_options import key_values, project_options, repeat_in_suggestions
+from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command, stated
+from idunno.cli.common.project_options import FILE_ARGUMENTS, key_values, project_options, repeat_in_suggestions
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import web_urls
@@ -47,8 +47,10 @@ NAMES_SHOWN: Final = 8
     metavar="W",
     help="Its relative share of the throughput. [default: 1]",
 )
-@click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Keep it loaded on at least N workers.")
-@click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most N workers.")
+@click.option(
+    "--min-workers", "workers_min", type=Count(min=0), metavar="N", help="Keep it loaded on at least N workers."
+)
+@click.option("--max-workers", "workers_max", type=Count(min=1), metavar="N", help="Use at most N workers.")
 @click.option(
     "--require",
     type=TEXT,
@@ -115,30 +117,7 @@ NAMES_SHOWN: Final = 8
     help="Do not ask before taking over another user's model, or serving a version that fails all recent rows.",
 )
 def deploy(
-    name: str,
-    path: str,
-    workers: int | None,
-    batch_size: int | None,
-    weight: float,
-    min_workers: int,
-    max_workers: int | None,
-    require: tuple[str, ...],
-    device: str | None,
-    api: str,
-    task: str | None,
-    quantize: str | None,
-    options: dict[str, str],
-    canary: int | None,
-    shadow: bool,
-    rule: str | None,
-    reference: str | None,
-    reference_exclude: tuple[str, ...],
-    strict: bool,
-    expect: tuple[str, ...],
-    keep_owner: bool,
-    yes: bool,
-    dry_run: bool,
-    **project: Any,
+    name: str, path: str, require: tuple[str, ...], expect: tuple[str, ...], yes: bool, dry_run: bool, **options: Any
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
@@ -161,21 +140,23 @@ def deploy(
     fails them all, you are asked on a terminal. The rows of --expect are not stored: see
     `idunno docs check-outputs`.
     """
-    if max_workers and max(workers or 0, min_workers) > max_workers:
-        raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers requested")
+    arguments, canary, shadow = stated(options), options["canary"], options["shadow"]
+    requested = max(arguments.get("workers", 0), arguments.get("workers_min", 0))
+    if requested > arguments.get("workers_max", requested):
+        raise usage(f"--max-workers {arguments['workers_max']} is less than the {requested} workers requested")
     if len(expect) > 1:
         raise usage("--expect takes one table: put all rows in one file")
     if canary and shadow:
         raise usage("a version is either a canary or a shadow: give --canary or --shadow")
-    rule = None if rule == NO_RULE else rule
+    rule = arguments["rule"] = None if options["rule"] == NO_RULE else options["rule"]
     if rule and not (canary or shadow):
         raise usage("a rule judges a canary or a shadow: add --canary PERCENT or --shadow")
-    repeat_in_suggestions(but={"name", "path", "dry_run", *project})
+    repeat_in_suggestions(but={"name", "path", "dry_run", "secrets", "network", *FILE_ARGUMENTS})
     if dry_run:
-        del project["secrets"], project["network"]  # they change no file
-        _show_plan(name, path, api=api, task=task or "", quantize=quantize or "", options=options, **project)
+        of_files = {key: options[key] for key in ("api", "task", "quantize", "options", *FILE_ARGUMENTS)}
+        _show_plan(name, path, **stated(of_files))
         return
-    if not (yes or keep_owner):
+    if not (yes or options["keep_owner"]):
         owners.ask_before_taking(name)
     began = time.monotonic()
     shown: dict[str, str] = {}
@@ -199,8 +180,7 @@ def deploy(
 
     async def body(cluster: Cluster, *, must_answer: bool) -> ModelInfo:
         with suppress(NotFound):  # the model is new
-            given = workers or 0, batch_size or 0, weight, min_workers, max_workers or 0
-            if dropped := _dropped_options(await cluster.model_settings(name), given):
+            if dropped := _dropped_options(await cluster.model_settings(name), arguments):
                 note(
                     f"the serving version has {dropped}: a new one does not inherit options, so repeat them to keep them"
                 )
@@ -208,35 +188,18 @@ def deploy(
             info = await cluster.deploy(
                 name,
                 path,
-                workers=workers or 0,
-                batch_size=batch_size or 0,
-                weight=weight,
-                workers_min=min_workers,
-                workers_max=max_workers or 0,
-                api=api,
-                task=task or "",
-                quantize=quantize or "",
-                options=options,
-                canary=canary or 0,
-                shadow=shadow,
-                strict=strict,
                 must_answer=must_answer,
                 expect=expect[0] if expect else None,
-                rule=rule,
-                reference=reference,
-                reference_exclude=reference_exclude,
-                keep_owner=keep_owner,
                 require=None if not require else () if require == ("none",) else ",".join(require).split(","),
-                device=device or "",
                 downloaded=bar.phase(f"{name}: downloading") if bar else None,
                 sent=bar.phase(f"{name}: sending") if bar else None,
                 progress=progress,
                 told=told,
-                **project,
+                **arguments,
             )
         with suppress(IdunnoError):  # the model is deployed all the same
             urls.extend(await web_urls(cluster, name, info.runtime))
-        if reference is None and info.replay is not None:
+        if options["reference"] is None and info.replay is not None:
             with suppress(IdunnoError):  # the model is deployed all the same
                 for old in (await cluster.drift(name)).references:
                     if old.version == info.replay.against:
@@ -266,7 +229,7 @@ def deploy(
             note(f"{worker.node} {lacks}")
         elif worker.error:
             note(f"{worker.node} could not set it up: {render.printable(worker.error)}")
-    if len(info.workers) < (requested := max(workers or 0, min_workers)):
+    if len(info.workers) < requested:
         nodes = render.counted(len(info.workers), "node")
         note(f"{requested} workers were requested, but only {nodes} can hold {info.model} now")
     if rule:
@@ -318,12 +281,14 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
     )
 
 
-def _dropped_options(before: ModelSettings, given: tuple[float, ...]) -> str:
+def _dropped_options(before: ModelSettings, arguments: dict[str, Any]) -> str:
     """The options of the previous version that are now left at their defaults."""
-    defaults = {"--workers": 0, "--batch-size": 0, "--weight": 1, "--min-workers": 0, "--max-workers": 0}
-    had = before.workers, before.batch_size, before.weight, before.workers_min, before.workers_max
-    options = zip(defaults.items(), had, given, strict=True)
-    return " ".join(f"{option} {old}" for (option, default), old, new in options if old != new == default)
+    defaults = {"workers": 0, "batch_size": 0, "weight": 1, "workers_min": 0, "workers_max": 0}
+    flags = {option.name: option.opts[0] for option in deploy.params}
+    dropped = (
+        key for key, default in defaults.items() if getattr(before, key) != default == arguments.get(key, default)
+    )
+    return " ".join(f"{flags[key]} {getattr(before, key)}" for key in dropped)
 
 
 def show_deployed(info: ModelInfo, began: float, **more: object) -> None:

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
@@ -43,6 +43,11 @@ class Settings:
 def settings() -> Settings:
     meta = click.get_current_context().meta
     return Settings(bool(meta.get(_META + "json")), meta.get(_META + "cluster"), meta.get(_META + "timeout"))
+
+
+def stated(options: Mapping[str, Any]) -> dict[str, Any]:
+    """The options that have a value, as arguments of a method whose defaults apply to the rest."""
+    return {name: value for name, value in options.items() if value is not None}
 
 
 def parse_time_ms(text: str, now_ms: int) -> int:

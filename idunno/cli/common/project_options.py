@@ -11,6 +11,9 @@ from idunno.cli.common.options import LOCAL, TEXT, settings
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+FILE_ARGUMENTS: Final = ("web", "route", "requirements", "relax", "env", "env_file")
+"""Those that change the version's files. `secrets` and `network` do not."""
+
 
 def key_values(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
     found: dict[str, str] = {}

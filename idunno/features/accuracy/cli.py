@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Count, Section, command
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Count, Section, command, stated
 from idunno.cli.common.running import note, result, usage, work
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def track(model: str, task: str, **options: Any) -> None:
 
     Running it again replaces the settings. `off` deletes the predictions and the accuracy.
     """
-    given = {name: value for name, value in options.items() if value is not None}
+    given = stated(options)
     if task == "off":
         if given:
             raise usage(f"--{next(iter(given))} does not apply to `off`: omit it")
@@ -69,8 +69,7 @@ def feedback(ctx: click.Context, /, model: str, file: str, **options: Any) -> No
 
     async def body(cluster: Cluster) -> tuple[Feedback, Accuracy]:
         labels = sys.stdin.buffer if file == "-" else file
-        given = {name: value for name, value in options.items() if value is not None}
-        return await cluster.feedback(model, labels, **given), await cluster.accuracy(model)
+        return await cluster.feedback(model, labels, **stated(options)), await cluster.accuracy(model)
 
     found, accuracy = work(body)
     if found.note:

@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Count, Moment, Section, command, settings
+from idunno.cli.common.options import TEXT, Count, Moment, Section, command, settings, stated
 from idunno.cli.common.running import note, result, work
 
 SHOWN: Final = 50
@@ -34,7 +34,7 @@ def audit(limit: int | None, **filters: Any) -> None:
     from idunno.features.audit.api import AuditQuery
     from idunno.features.audit.client import read_entries
 
-    query = AuditQuery(**{name: value for name, value in filters.items() if value is not None})
+    query = AuditQuery(**stated(filters))
     is_cut = limit is None and sys.stdout.isatty() and not settings().json
     entries = work(lambda cluster: read_entries(cluster, query, SHOWN if is_cut else limit))
     columns = ["time", "actor", "key", "action", "object", "detail"]

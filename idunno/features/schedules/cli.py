@@ -9,7 +9,7 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.job_summary import retain_option
-from idunno.cli.common.options import BATCH, MODEL, TEXT, Section, group
+from idunno.cli.common.options import BATCH, MODEL, TEXT, Section, group, stated
 from idunno.cli.common.running import note, result, work
 from idunno.cli.common.table_options import column_option, formulas_option, keep_option, param_option
 from idunno.features.datasets import cli as datasets
@@ -51,8 +51,7 @@ def add(name: str, no_escape_formulas: bool, **options: Any) -> None:
     It runs with the rights of whoever changed it last, and with the serving version. Runs never
     overlap, and missed ones are made up once. See `idunno docs datasets`.
     """
-    given = {key: value for key, value in options.items() if value is not None}
-    _say(work(lambda cluster: cluster.add_schedule(name, escape_formulas=not no_escape_formulas, **given)))
+    _say(work(lambda cluster: cluster.add_schedule(name, escape_formulas=not no_escape_formulas, **stated(options))))
 
 
 @schedule.command("ls", example="idunno schedule ls")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import MODEL, TEXT, Count, Section, group
+from idunno.cli.common.options import MODEL, TEXT, Count, Section, group, stated
 from idunno.cli.common.running import result, work
 
 if TYPE_CHECKING:
@@ -53,8 +53,7 @@ def add(name: str, model: str, **options: Any) -> None:
     The nodes connect to the brokers, with passwords from their own environment: see `idunno docs
     brokers`.
     """
-    given = {key: value for key, value in options.items() if value is not None}
-    _say(work(lambda cluster: cluster.add_stream(name, model, **given)))
+    _say(work(lambda cluster: cluster.add_stream(name, model, **stated(options))))
 
 
 @stream.command("ls", example="idunno stream ls")

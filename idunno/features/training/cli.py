@@ -2,12 +2,12 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from idunno.cli.common import owners, render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings, stated
 from idunno.cli.common.running import note, result, usage, work
 
 if TYPE_CHECKING:
@@ -33,22 +33,16 @@ if TYPE_CHECKING:
 )
 @click.option("--data", type=LOCAL, multiple=True, metavar="F...", help="Files and folders to put next to the script.")
 @click.option(
-    "--time-limit", type=Duration(), metavar="T", help="Stop the training after this long, e.g. 2h. [default: no limit]"
+    "--time-limit",
+    "time_limit_s",
+    type=Duration(),
+    metavar="T",
+    help="Stop the training after this long, e.g. 2h. [default: no limit]",
 )
 @click.option("--no-wait", is_flag=True, help="Print the training's id and return.")
 @owners.KEEP_OWNER
 @owners.YES
-def train(
-    name: str,
-    more: tuple[str, ...],
-    script: str,
-    requirements: str | None,
-    data: tuple[str, ...],
-    time_limit: float | None,
-    no_wait: bool,
-    keep_owner: bool,
-    yes: bool,
-) -> None:
+def train(name: str, more: tuple[str, ...], data: tuple[str, ...], no_wait: bool, yes: bool, **options: Any) -> None:
     """Run a script on a worker, in the sandbox, and deploy the model that it writes as NAME.
 
     The script must write a file or folder called NAME, with any suffix. The training keeps running
@@ -56,21 +50,12 @@ def train(
     """
     if more and not data:
         raise usage(f"{more[0]} belongs to no option: write --data before it")
-    if not (yes or keep_owner):
+    if not (yes or options["keep_owner"]):
         owners.ask_before_taking(name)
 
     async def body(cluster: Cluster) -> TrainingInfo:
         with render.bar(f"{name}: sending", in_bytes=True) as sent:
-            info = await cluster.train(
-                name,
-                script,
-                requirements=requirements,
-                data=[*data, *more],
-                time_limit_s=time_limit or 0.0,
-                keep_owner=keep_owner,
-                wait=False,
-                sent=sent,
-            )
+            info = await cluster.train(name, data=[*data, *more], wait=False, sent=sent, **stated(options))
         if no_wait:
             return info
         note(f"to stop it: idunno cancel {info.training}")
