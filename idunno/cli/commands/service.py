@@ -2,34 +2,29 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from pathlib import Path
 
 import click
 
 from idunno.cli.commands.local_nodes import local_directory
-from idunno.cli.common.options import LOCAL, TEXT, Section, group
+from idunno.cli.common.options import LOCAL, TEXT, Section, group, together
 from idunno.cli.common.running import note, result
 
-
-def _options(function: Callable[..., None]) -> Callable[..., None]:
-    for option in (
-        click.option(
-            "--units", type=LOCAL, metavar="FOLDER", help="The folder for the unit files. [default: systemd's own]"
-        ),
-        click.option(
-            "--system/--user", default=None, help="Use a system unit, or a user unit. [default: --system for root]"
-        ),
-        click.option(
-            "--dir",
-            "directory",
-            type=LOCAL,
-            metavar="DIR",
-            help="The directory of a node, or of a cluster from `idunno up`. [default: WHERE]",
-        ),
-    ):
-        function = option(function)
-    return function
+_options = together(
+    click.option(
+        "--dir",
+        "directory",
+        type=LOCAL,
+        metavar="DIR",
+        help="The directory of a node, or of a cluster from `idunno up`. [default: WHERE]",
+    ),
+    click.option(
+        "--system/--user", default=None, help="Use a system unit, or a user unit. [default: --system for root]"
+    ),
+    click.option(
+        "--units", type=LOCAL, metavar="FOLDER", help="The folder for the unit files. [default: systemd's own]"
+    ),
+)
 
 
 def _place(system: bool | None, units: str | None) -> tuple[bool, Path, str]:

@@ -8,15 +8,16 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
+from functools import reduce
 from typing import Any, Final, TypeVar
 
 import click
 
-from idunno.base.errors import InvalidArgument
 from idunno.base.times import DURATION_MAX_S, age_ms, parse_duration_s, parse_until
 
 _META: Final = "idunno.settings."
@@ -103,38 +104,43 @@ def _moment(text: str) -> datetime | None:
         return None
 
 
-class Duration(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+class _ParsedType(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+    """A type of argument whose `parse` raises ValueError for wrong usage."""
+
+    def parse(self, text: str) -> Any:
+        raise NotImplementedError
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return self.parse(value) if isinstance(value, str) else value
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
+class Duration(_ParsedType):
     """A duration in seconds, above zero."""
 
     name = "duration"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if isinstance(value, float):
-            return value
-        try:
-            seconds = parse_duration_s(str(value))
-        except ValueError as error:
-            self.fail(str(error), param, ctx)
+    def parse(self, text: str) -> float:
+        seconds = parse_duration_s(text)
         if seconds <= 0:
-            self.fail(f"{value} is too short: give more than 0", param, ctx)
+            raise ValueError(f"{text} is too short: give more than 0")
         if seconds > DURATION_MAX_S:
-            self.fail(f"{value} is more than 100 years", param, ctx)
+            raise ValueError(f"{text} is more than 100 years")
         return seconds
 
 
-class Age(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+class Age(_ParsedType):
     """A duration in seconds after which something is deleted. It needs its unit."""
 
     name = "duration"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        try:
-            return age_ms(value) / 1000
-        except InvalidArgument as error:
-            self.fail(str(error), param, ctx)
+    def parse(self, text: str) -> float:
+        return age_ms(text) / 1000
 
 
-class Moment(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+class Moment(_ParsedType):
     """A time, in ms since 1970. `past`: a time later than now makes no sense."""
 
     name = "time"
@@ -142,47 +148,21 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot 
     def __init__(self, *, past: bool = True) -> None:
         self._past = past
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        import time
-
-        if isinstance(value, int):
-            return value
+    def parse(self, text: str) -> int:
         now_ms = time.time_ns() // 1_000_000
-        try:
-            at_ms = parse_time_ms(str(value), now_ms)
-            told = explain_time(str(value), now_ms, past=self._past)
-        except ValueError as error:
-            self.fail(str(error), param, ctx)
-        if told:
+        at_ms = parse_time_ms(text, now_ms)
+        if told := explain_time(text, now_ms, past=self._past):
             click.echo(told, err=True)
         return at_ms
 
 
-class Until(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+class Until(_ParsedType):
     """When something ends: a later moment in this machine's time zone, or how long from now."""
 
     name = "time"
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> datetime | timedelta:
-        if isinstance(value, datetime | timedelta):
-            return value
-        try:
-            return parse_until(str(value), datetime.now().astimezone())
-        except ValueError as error:
-            self.fail(str(error), param, ctx)
-
-
-class Named(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
-    """A name of something in the cluster. The shell completes it with names of this `kind`. Only a
-    prefix may be empty."""
-
-    def __init__(self, kind: str) -> None:
-        self.name = kind  # file | prefix | model | job | node | any
-        self.kind = kind
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        text = sendable(str(value), self, param, ctx)
-        return text if self.kind == "prefix" else given(text, self, param, ctx)
+    def parse(self, text: str) -> datetime | timedelta:
+        return parse_until(text, datetime.now().astimezone())
 
 
 class Text(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
@@ -196,6 +176,16 @@ class Text(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot su
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         text = sendable(str(value), self, param, ctx)
         return text if self._empty else given(text, self, param, ctx)
+
+
+class Named(Text):
+    """A name of something in the cluster. The shell completes it with names of this `kind`. Only a
+    prefix may be empty."""
+
+    def __init__(self, kind: str) -> None:
+        super().__init__(empty=kind == "prefix")
+        self.name = kind  # file | prefix | model | job | node | any
+        self.kind = kind
 
 
 class LocalPath(click.Path):
@@ -319,6 +309,11 @@ class Group(Command, click.Group):
         """Show whole sentences. Click would cut each of them to one line."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, brief_help(found)) for name, found in sorted(self.commands.items())])
+
+
+def together(*options: Callable[[Any], Any]) -> Callable[[F], F]:
+    """One decorator that adds all these options to a command, in this order."""
+    return lambda function: reduce(lambda decorated, option: option(decorated), reversed(options), function)
 
 
 def brief_help(command: click.Command) -> str:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import click
 
-from idunno.cli.common.options import LOCAL, TEXT, settings
-
-F = TypeVar("F", bound=Callable[..., Any])
+from idunno.cli.common.options import LOCAL, TEXT, settings, together
 
 FILE_ARGUMENTS: Final = ("web", "route", "requirements", "relax", "env", "env_file")
 """Those that change the version's files. `secrets` and `network` do not."""
@@ -32,7 +29,7 @@ def ports(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) ->
     return [int(word) for word in words]
 
 
-_OPTIONS: Final = (
+project_options: Final = together(
     click.option(
         "--web", default="", metavar="MODULE:NAME", help="The FastAPI or Flask app to serve. [default: the only one]"
     ),
@@ -74,12 +71,6 @@ _OPTIONS: Final = (
         help="Let it connect to these TCP ports of any host, such as 5432,443. An admin must have granted them.",
     ),
 )
-
-
-def project_options(function: F) -> F:
-    for option in reversed(_OPTIONS):
-        function = option(function)
-    return function
 
 
 def repeat_in_suggestions(*, but: set[str]) -> None:

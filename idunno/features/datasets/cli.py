@@ -13,7 +13,7 @@ import click
 from idunno.base.errors import ModelFailed, PermissionDenied
 from idunno.cli.common import render
 from idunno.cli.common.job_summary import job_result, keeps_running, show_submitted
-from idunno.cli.common.options import TEXT, F
+from idunno.cli.common.options import TEXT, together
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 
@@ -43,34 +43,30 @@ def _schema(context: click.Context, option: click.Parameter, given: Sequence[str
     return types
 
 
-def dataset_options(command: F) -> F:
-    """Adds the options that only dataset jobs have. They are arguments of `Cluster.infer`."""
-    options = (
-        click.option(
-            "--schema",
-            type=TEXT,
-            multiple=True,
-            callback=_schema,
-            metavar="NAME=TYPE[,..]",
-            help="Dataset: the types of input columns and outputs: bool, int64, float64, string, TYPE[] or TYPE[N].",
-        ),
-        click.option("--per-file", is_flag=True, help="Dataset: give the model each file as a whole."),
-        click.option("--all", is_flag=True, help="Dataset: also score the files that have not changed."),
-        click.option("--retry-errors", is_flag=True, help="Dataset: score parts with row errors again."),
-        click.option(
-            "--no-delete",
-            "delete",
-            is_flag=True,
-            callback=lambda context, option, is_given: not is_given,
-            help="Dataset: keep the parts whose input files are gone.",
-        ),
-        click.option(
-            "--share-results", is_flag=True, help="Dataset: allow an output that more users can read than the input."
-        ),
-    )
-    for option in reversed(options):
-        command = option(command)
-    return command
+dataset_options: Final = together(
+    click.option(
+        "--schema",
+        type=TEXT,
+        multiple=True,
+        callback=_schema,
+        metavar="NAME=TYPE[,..]",
+        help="Dataset: the types of input columns and outputs: bool, int64, float64, string, TYPE[] or TYPE[N].",
+    ),
+    click.option("--per-file", is_flag=True, help="Dataset: give the model each file as a whole."),
+    click.option("--all", is_flag=True, help="Dataset: also score the files that have not changed."),
+    click.option("--retry-errors", is_flag=True, help="Dataset: score parts with row errors again."),
+    click.option(
+        "--no-delete",
+        "delete",
+        is_flag=True,
+        callback=lambda context, option, is_given: not is_given,
+        help="Dataset: keep the parts whose input files are gone.",
+    ),
+    click.option(
+        "--share-results", is_flag=True, help="Dataset: allow an output that more users can read than the input."
+    ),
+)
+"""Adds the options that only dataset jobs have. They are arguments of `Cluster.infer`."""
 
 
 def refuse_options(values: Mapping[str, Any]) -> None:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Section, group
+from idunno.cli.common.options import TEXT, Section, group, together
 from idunno.cli.common.running import result, usage, work
 
 if TYPE_CHECKING:
@@ -20,12 +19,11 @@ def owner() -> None:
     """List, hand over and share models, applications and schedules."""
 
 
-def _selection(function: Callable[..., None]) -> Any:
-    function = click.option("--all-of", type=TEXT, metavar="USER", help="All that this user owns, instead of NAME.")(
-        function
-    )
-    function = click.option("--schedule", type=TEXT, metavar="NAME", help="This schedule, instead of NAME.")(function)
-    return click.argument("name", type=TEXT, required=False)(function)
+_selection = together(
+    click.argument("name", type=TEXT, required=False),
+    click.option("--schedule", type=TEXT, metavar="NAME", help="This schedule, instead of NAME."),
+    click.option("--all-of", type=TEXT, metavar="USER", help="All that this user owns, instead of NAME."),
+)
 
 
 def _selected(options: dict[str, str | None]) -> dict[str, str]:
