@@ -185,6 +185,15 @@ class Stream(Protocol[A_co]):
     ) -> None: ...
 
 
+async def receive_all(stream: Stream[A]) -> bytearray:
+    """The bodies of all items, joined, once the call has ended. Raises what the handler raised."""
+    content = bytearray()
+    while (item := await stream.receive()) is not None:
+        content += item.body
+    await stream.response()
+    return content
+
+
 class Caller(Protocol):
     """A destination for requests: a node by its id (reconnecting as needed), or one connection."""
 

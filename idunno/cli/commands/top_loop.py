@@ -24,6 +24,7 @@ from idunno.cli.commands.top_screen import ModelRequests, Screen, screen
 from idunno.client.api import Cluster
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.scheduler.api.calls import JobInfo
+from idunno.wire.calls import receive_all
 
 POLL_S: Final = 2.0
 QUIT_KEYS: Final = b"qQ\x04"
@@ -57,11 +58,8 @@ async def poll(cluster: Cluster) -> Screen:
 
 async def _requests(cluster: Cluster) -> list[ModelRequests]:
     """Latency and errors from the dashboard's snapshot, which all viewers of a node share."""
-    content = bytearray()
     async with cluster.session.open(WATCH, Watch(), timeout_s=POLL_S) as stream:
-        while (item := await stream.receive()) is not None:
-            content += item.body
-        await stream.response()
+        content = await receive_all(stream)
     return msgspec.convert(msgspec.json.decode(content)["models"], list[ModelRequests])
 
 

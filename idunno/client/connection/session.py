@@ -27,7 +27,7 @@ import math
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
-from typing import Final
+from typing import Final, Generic
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import Exhausted, IdunnoError, Unavailable, Unconfirmed
@@ -36,7 +36,7 @@ from idunno.client.connection.watch import Link as Link
 from idunno.client.connection.watch import Watch
 from idunno.sdfs.client.retry import PATIENCE_S, EntryNode
 from idunno.wire.attempts import PAUSE_MAX_S, Attempts, may_pass
-from idunno.wire.calls import A, Actor, Caller, Item, Method, Q, Stream
+from idunno.wire.calls import A, Actor, Caller, Method, Q, Stream
 
 CONNECT_TIMEOUT_S: Final = 3.0
 """The timeout for connecting to one endpoint. A handshake takes milliseconds, but a machine that is
@@ -125,7 +125,9 @@ class Session:
                 self._leave(index)
             raise
 
-    def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
+    def open(
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
+    ) -> _SessionStream[A]:
         return _SessionStream(self, method, request, timeout_s, actor)
 
     def watched(self, link: Link) -> contextlib.AbstractContextManager[None]:
@@ -259,7 +261,7 @@ class _EntryNode:
         return await self._session._call_once(method, request, timeout_s, end_s, body, actor)
 
 
-class _SessionStream(Stream[A]):
+class _SessionStream(Generic[A]):
     """A stream that gets its connection when it is entered."""
 
     def __init__(
@@ -293,19 +295,3 @@ class _SessionStream(Stream[A]):
         if isinstance(error, (Unavailable, Unconfirmed, Exhausted)):
             self._session._leave(self._index)  # a repeated stream gets another node
         await self._inner.__aexit__(kind, error, trace)
-
-    async def send(self, body: Buffer = b"", note: bytes = b"") -> None:
-        await self._entered().send(body, note)
-
-    async def end(self) -> None:
-        await self._entered().end()
-
-    async def receive(self) -> Item | None:
-        return await self._entered().receive()
-
-    async def response(self) -> A:
-        return await self._entered().response()
-
-    def _entered(self) -> Stream[A]:
-        assert self._inner is not None, "use a stream inside `async with`"
-        return self._inner

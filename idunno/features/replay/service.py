@@ -27,7 +27,7 @@ from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.models.signature import Signature
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api import replay as api
-from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Role
+from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Role, receive_all
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel
 from idunno.worker.hosting.replays import VersionRefused
@@ -120,12 +120,9 @@ class ReplayService:
         return records, silent
 
     async def _ask(self, node: NodeId, serving: ModelRecord) -> list[Record]:
-        content, request = bytearray(), AskRecords(serving.model, serving.version)
+        request = AskRecords(serving.model, serving.version)
         async with self._node.peers.to(node, Lane.BULK).open(RECORDS, request, timeout_s=ASK_S) as stream:
-            while (item := await stream.receive()) is not None:
-                content += item.body
-            await stream.response()
-        return msgspec.msgpack.decode(content, type=list[Record])
+            return msgspec.msgpack.decode(await receive_all(stream), type=list[Record])
 
     # -- this node's records -----------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ import contextlib
 import math
 import random
 from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
 
 from idunno.base.disk import Buffer
@@ -33,7 +34,9 @@ class EntryNode(Protocol):
         self, method: Method[Q, A], request: Q, *, timeout_s: float, body: Buffer = b"", actor: Actor | None = None
     ) -> A: ...
 
-    def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]: ...
+    def open(
+        self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None
+    ) -> AbstractAsyncContextManager[Stream[A]]: ...
 
 
 class Asker:

@@ -29,6 +29,7 @@ from idunno.models import options
 from idunno.models.columns import listed
 from idunno.scheduler.api.calls import GET_JOB, JOBS, OUTPUTS, GetJob, JobRequest, ListJobs, Outputs
 from idunno.wire.attempts import Attempts, may_pass
+from idunno.wire.calls import receive_all
 
 REQUEST_COLUMNS: Final = ("request", "request_id", "x-request-id")
 JOBS_NAMED: Final = 3
@@ -138,11 +139,7 @@ class Labels(Base):
         async for left_s in attempts:
             try:
                 async with self.session.open(api.SEGMENT, GetSegment(model, name), timeout_s=left_s) as stream:
-                    pieces = []
-                    while (item := await stream.receive()) is not None:
-                        pieces.append(bytes(item.body))
-                    await stream.response()
-                return b"".join(pieces)
+                    return bytes(await receive_all(stream))
             except IdunnoError as error:
                 attempts.failed(error, passes=may_pass(error))
         raise attempts.late()

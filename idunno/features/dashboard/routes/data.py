@@ -31,7 +31,7 @@ from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.openai import routes as openai
 from idunno.models.openai import CHAT, TRANSCRIPTIONS
 from idunno.models.parameters import CONTRIBUTION_KINDS
-from idunno.wire.calls import Role
+from idunno.wire.calls import Role, receive_all
 
 SNAPSHOT_S: Final = 10.0
 EVENTS_S: Final = 3_600.0
@@ -110,15 +110,13 @@ class Dashboard:
         request.respond(b"", 303, b"text/plain", PRIVATE + headers.encode())
 
     async def _snapshot(self, request: Request) -> None:
-        viewer, parts = await self._viewers.viewer(request), []
+        viewer = await self._viewers.viewer(request)
         async with (
             self._clients.cluster_of(viewer) as cluster,
             cluster.session.open(WATCH, Watch(), timeout_s=SNAPSHOT_S) as stream,
         ):
-            while (item := await stream.receive()) is not None:
-                parts.append(bytes(item.body))
-            await stream.response()
-        request.respond(b"".join(parts), headers=PRIVATE)
+            content = await receive_all(stream)
+        request.respond(bytes(content), headers=PRIVATE)
 
     async def _events(self, request: Request) -> None:
         viewer = await self._viewers.viewer(request)

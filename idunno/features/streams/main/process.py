@@ -31,7 +31,7 @@ from idunno.features.streams.core.addresses import parse
 from idunno.features.streams.core.brokers import Broker
 from idunno.features.streams.main.pump import Pump
 from idunno.models.timeouts import TIMEOUT_MAX_S
-from idunno.wire.calls import send_all
+from idunno.wire.calls import receive_all, send_all
 
 REPORT_S: Final = 0.5
 STOP_S: Final = 4.0
@@ -73,15 +73,12 @@ class Process:
         return asyncio.run_coroutine_threadsafe(self._predict(msgspec.msgpack.encode(inputs)), self._loop)
 
     async def _predict(self, data: bytes) -> list[Outcome]:
-        spec, outcomes = self.assignment.spec, bytearray()
+        spec = self.assignment.spec
         request = PredictEach(spec.model, spec.name, self.assignment.owners)
         async with self._cluster.session.open(PREDICT_EACH, request, timeout_s=CALL_S) as call:
             await send_all(call.send, data)
             await call.end()
-            while (item := await call.receive()) is not None:
-                outcomes += item.body
-            await call.response()
-        return _decode(outcomes)
+            return _decode(await receive_all(call))
 
     def run(self) -> None:
         """Pump until the process must end."""
