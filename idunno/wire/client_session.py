@@ -128,6 +128,12 @@ class Connection:
             self._link.close()
             await self._link.gone()
 
+    async def __aenter__(self) -> Connection:
+        return self
+
+    async def __aexit__(self, *about: object) -> None:
+        await self.close()
+
     async def ready(self) -> None:
         """Wait until the other side has admitted us. Raises the reason if it did not."""
         if not self._greeted and not self.closed:

@@ -51,6 +51,7 @@ from idunno.client.connection.locate import (
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollResponse, Hello, Members
 from idunno.wire.attempts import Attempts
+from idunno.wire.client_session import Connection
 from idunno.wire.rpc import connect_tcp, connect_unix
 
 
@@ -75,7 +76,7 @@ def dialer(place: Place) -> Dial:
                 ) from None
             context = client_context(str(login / "client.pem"), str(login / "client.key"), ca_pem)
         try:
-            return await connect_tcp(endpoint.host, endpoint.port, context, expect=None, timeout_s=timeout_s)
+            return await connect_tcp(endpoint.host, endpoint.port, context, timeout_s=timeout_s)
         except Unauthenticated as error:
             raise Unauthenticated(
                 f"{error}; if that cluster was recovered or made again, run `idunno login "
@@ -97,7 +98,7 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
     host, port = parse_address(address)
     parsed = parse_token(token)
     check_label("user", name)
-    first = await connect_tcp(host, port, client_context(None, None, None), expect=None, timeout_s=timeout_s)
+    first = await connect_tcp(host, port, client_context(None, None, None), timeout_s=timeout_s)
     try:
         hello = await first.call(HELLO, Hello(), timeout_s=timeout_s)
     except Unconfirmed as error:  # a read changes nothing
@@ -109,8 +110,8 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
     directory = login_directory(at_home, host, port)
     begun = _Begun(directory, parsed.ca_fingerprint, name)
 
-    def connect(context: ssl.SSLContext) -> Awaitable[Link]:
-        return connect_tcp(host, port, context, expect=None, timeout_s=timeout_s)
+    def connect(context: ssl.SSLContext) -> Awaitable[Connection]:
+        return connect_tcp(host, port, context, timeout_s=timeout_s)
 
     known_key = await _key_in_use(at_home, name, hello.ca_pem, connect, timeout_s)
     key_pem, csr_pem = begun.key(
@@ -140,7 +141,11 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
 
 
 async def _key_in_use(
-    at_home: Path, name: str, ca_pem: bytes, connect: Callable[[ssl.SSLContext], Awaitable[Link]], timeout_s: float
+    at_home: Path,
+    name: str,
+    ca_pem: bytes,
+    connect: Callable[[ssl.SSLContext], Awaitable[Connection]],
+    timeout_s: float,
 ) -> bytes | None:
     """The key of an earlier login to that cluster under that name, if its certificate is still
     accepted (rule 5)."""
@@ -148,11 +153,9 @@ async def _key_in_use(
 
     for directory in _logins_of(at_home, name, ca_pem):
         try:
-            link = await connect(client_context(str(directory / "client.pem"), str(directory / "client.key"), ca_pem))
-            try:
+            context = client_context(str(directory / "client.pem"), str(directory / "client.key"), ca_pem)
+            async with await connect(context) as link:
                 await link.call(MEMBERS, Members(), timeout_s=timeout_s)
-            finally:
-                await link.close()
             return (directory / "client.key").read_bytes()
         except (FileNotFoundError, InvalidArgument, Unauthenticated, PermissionDenied):
             continue  # it is damaged, or no longer valid
@@ -237,11 +240,8 @@ async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enro
     attempts = Attempts("the login", lambda: end_s - loop.time(), changes=True)
     async for left_s in attempts:
         try:
-            connection = await connect_tcp(host, port, context, expect=None, timeout_s=left_s)
-            try:
+            async with await connect_tcp(host, port, context, timeout_s=left_s) as connection:
                 return await connection.call(ENROLL, request, timeout_s=left_s)
-            finally:
-                await connection.close()
         except IdunnoError as error:
             attempts.failed(error, passes=error.retryable)
     raise attempts.late()

@@ -249,11 +249,8 @@ async def _enroll(
     host, port = parse_address(address)
     # The first response is not trusted. It only brings the CA, which must have the fingerprint that
     # the token carries.
-    first = await connect_tcp(host, port, client_context(None, None, None), expect=None, timeout_s=10.0)
-    try:
+    async with await connect_tcp(host, port, client_context(None, None, None), timeout_s=10.0) as first:
         hello = await first.call(HELLO, Hello(), timeout_s=10.0)
-    finally:
-        await first.close()
     if fingerprint(hello.ca_pem) != parsed.ca_fingerprint:
         raise Unauthenticated(f"{address} does not belong to the cluster that this token is for: check the address")
     if before and hello.cluster == before:  # a node that has only just started does not know its cluster yet
@@ -261,8 +258,7 @@ async def _enroll(
             f"{directory} already belongs to this cluster, {before[:8]}: start it with "
             f"`idunno node run --dir {directory}`"
         )
-    second = await connect_tcp(host, port, client_context(None, None, hello.ca_pem), expect=None, timeout_s=10.0)
-    try:
+    async with await connect_tcp(host, port, client_context(None, None, hello.ca_pem), timeout_s=10.0) as second:
         nonce = secrets.token_bytes(NONCE_BYTES)
         await check_reachable(second, token=token, listen=config.listen, address=config.address, nonce=nonce)
         with _begun(directory, parsed.ca_fingerprint) as newcomer:
@@ -277,8 +273,6 @@ async def _enroll(
                 software=VERSION,
             )
             response = await second.call(ENROLL, request, timeout_s=20.0)
-    finally:
-        await second.close()
     return newcomer, hello.ca_pem, response
 
 

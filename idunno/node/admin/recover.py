@@ -288,11 +288,8 @@ async def check_gone(survey: Survey) -> None:
     context = client_context(None, None, None)
 
     async def ask(node: NodeId) -> HelloResponse:
-        connection = await connect_tcp(*parse_address(others[node].address), context, expect=None, timeout_s=CALL_S)
-        try:
+        async with await connect_tcp(*parse_address(others[node].address), context, timeout_s=CALL_S) as connection:
             return await connection.call(HELLO, Hello(), timeout_s=CALL_S)
-        finally:
-            await connection.close()
 
     cluster = survey.report.cluster
     ca_pem = load_secrets(survey.survivors[0].directory).ca_pem

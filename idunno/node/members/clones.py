@@ -83,12 +83,9 @@ class CloneGuard:
     async def _ask(self, member: MemberAddress, method: Method[Q, A], request: Q) -> A | None:
         """None if the call fails. The pool would back off, and never dial this node itself."""
         try:
-            connection = await connect_tcp(*parse_address(member.address), self._tls, timeout_s=ASK_S)
-            try:
+            async with await connect_tcp(*parse_address(member.address), self._tls, timeout_s=ASK_S) as connection:
                 is_member = connection.fingerprint == member.fingerprint  # another may have its address now
                 return await connection.call(method, request, timeout_s=ASK_S) if is_member else None
-            finally:
-                await connection.close()
         except IdunnoError as error:
             log.debug("no response in the check for a copy", extra={"member": member.name, "error": str(error)})
             return None

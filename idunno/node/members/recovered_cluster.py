@@ -108,12 +108,9 @@ class RecoveredCluster:
         if endpoint is None:
             return
         try:
-            connection = await connect_tcp(endpoint.host, endpoint.port, self._tls, expect=None, timeout_s=TIMEOUT_S)
-            try:
+            async with await connect_tcp(endpoint.host, endpoint.port, self._tls, timeout_s=TIMEOUT_S) as connection:
                 ours = fingerprint(self._secrets.certificate_pem)
                 response = await connection.call(HELLO, Hello(ours), timeout_s=TIMEOUT_S)
-            finally:
-                await connection.close()
         except IdunnoError as error:
             log.info(
                 "an unknown node at a member's address does not identify itself",

@@ -2,6 +2,7 @@
 # the same node.
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -51,16 +52,13 @@ class Member:
             raise ConnectionLost("the answer got lost")
         return self.enrolled[request.node][1]
 
-    async def close(self) -> None:
-        return
-
 
 @pytest.fixture
 def member(monkeypatch: pytest.MonkeyPatch) -> Member:
     found = Member()
 
-    async def connect(*_: Any, **__: Any) -> Member:
-        return found
+    async def connect(*_: Any, **__: Any) -> nullcontext[Member]:
+        return nullcontext(found)
 
     async def reachable(*_: Any, **__: Any) -> None:
         return

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from typing import Any, cast
 
 import msgspec
@@ -87,12 +88,9 @@ def test_only_a_member_is_believed_that_this_node_is_none_any_more(
         async def call(self, method: object, request: object, *, timeout_s: float) -> HelloResponse:
             return HelloResponse(OLD, CA, "0.1.0", (), is_member)
 
-        async def close(self) -> None:
-            return
-
-    async def connect(host: str, port: int, *_: object, **__: object) -> Answers:
+    async def connect(host: str, port: int, *_: object, **__: object) -> nullcontext[Answers]:
         assert (host, port) == ("10.0.0.4", 7400)
-        return Answers()
+        return nullcontext(Answers())
 
     monkeypatch.setattr(module, "connect_tcp", connect)
     lineage, failed = a_node(None, on_removed=lambda: told.append("no member"))
