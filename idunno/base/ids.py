@@ -40,6 +40,7 @@ ENDPOINT: Final = "endpoint."
 of its name."""
 
 _LABEL: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62})?")
+ADDRESS: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):([0-9]{1,5})")
 
 
 def check_label(kind: str, label: str) -> str:
@@ -111,3 +112,11 @@ def begun_by(text: str, ids: Iterable[str], what: str) -> str | None:
         shown = ", ".join(found[:CANDIDATES_SHOWN]) + (", ..." if len(found) > CANDIDATES_SHOWN else "")
         raise InvalidArgument(f"{len(found)} {what}s begin with {text}: {shown}; write more of the id")
     return found[0] if found else None
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """(host, port) of "HOST:PORT" or "[V6]:PORT". Raises InvalidArgument."""
+    match = ADDRESS.fullmatch(text)
+    if match is None or not 1 <= int(match[3]) <= 65535:
+        raise InvalidArgument(f"{text[:80]!r} is not an address: write HOST:PORT, for example 192.168.1.10:7400")
+    return match[1] or match[2], int(match[3])

@@ -36,7 +36,7 @@ from idunno.base.errors import (
     Unavailable,
     Unconfirmed,
 )
-from idunno.base.ids import check_label
+from idunno.base.ids import check_label, parse_address
 from idunno.base.os_errors import naming
 from idunno.client.connection.locate import (
     LOGIN_FILE,
@@ -46,7 +46,6 @@ from idunno.client.connection.locate import (
     SocketEndpoint,
     login_directory,
     logins,
-    parse_address,
 )
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollResponse, Hello, Members

@@ -21,6 +21,7 @@ from typing import Final, TypeAlias, TypeVar
 import msgspec
 
 from idunno.base.errors import Corrupt, InvalidArgument, Unauthenticated, Unavailable
+from idunno.base.ids import ADDRESS, parse_address
 from idunno.coordinator.api import MemberAddress
 
 LOGIN_FILE: Final = "cluster.json"
@@ -30,7 +31,6 @@ name it."""
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit for a file that is read here. The addresses of 10,000 members fit into it."""
 
-_ADDRESS: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):([0-9]{1,5})")
 _ALMOST_ADDRESS: Final = re.compile(r"[a-z]+://([^/:]+).*|(localhost|[0-9]+(?:\.[0-9]+){3})/?|([0-9]{2,5})")
 """Matches a URL, a host without a port, and a port without a host."""
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
@@ -112,14 +112,6 @@ def expanded(text: str | Path) -> Path:
         raise InvalidArgument(f"{text}: there is no such home directory; write the path without ~") from None
 
 
-def parse_address(text: str) -> tuple[str, int]:
-    """(host, port) of "HOST:PORT" or "[V6]:PORT". Raises InvalidArgument."""
-    match = _ADDRESS.fullmatch(text)
-    if match is None or not 1 <= int(match[3]) <= 65535:
-        raise InvalidArgument(f"{text[:80]!r} is not an address: write HOST:PORT, for example 192.168.1.10:7400")
-    return match[1] or match[2], int(match[3])
-
-
 def login_directory(at_home: Path, host: str, port: int) -> Path:
     return at_home / "logins" / f"{host}_{port}"
 
@@ -161,7 +153,7 @@ def locate(where: str | Path | None, environ: Mapping[str, str]) -> Place:
                 f"{path} belongs to another user; ask that user for a token, then run `idunno "
                 "login HOST:PORT --token TOKEN` and choose that HOST:PORT as the cluster"
             ) from None
-    if "/" not in text and _ADDRESS.fullmatch(text):
+    if "/" not in text and ADDRESS.fullmatch(text):
         return _address(text, home(environ))
     raise Unavailable(f"no cluster at {text}: {_hint(text)}")
 

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
+from idunno.base.ids import parse_address as parse_address
 from idunno.base.toml_writer import toml_value
 from idunno.features.gpus.core.settings import GpuSettings, parse_settings
 from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP
@@ -164,20 +165,11 @@ class NodeConfig:
                 raise InvalidArgument(f"{field}={getattr(self, field)} in {CONFIG_FILE} must be at least 1")
         if not 1 <= self.repair_link_percent <= 100:
             raise InvalidArgument(f"repair_link_percent={self.repair_link_percent} in {CONFIG_FILE} must be 1 to 100")
-        for field in (
-            "disk_reserve_bytes",
-            "cache_bytes",
-            "idle_models",
-            "cores",
-            "slots",
-            "threads",
-            "scrub_bytes_per_s",
-            "stopped_wait_s",
-            "unready_s",
-            "drain_s",
-        ):
-            if getattr(self, field) < 0:
-                raise InvalidArgument(f"{field}={getattr(self, field)} in {CONFIG_FILE} must not be negative")
+        if not 0 <= self.gateway_port < 65536:
+            raise InvalidArgument(f"gateway_port={self.gateway_port} in {CONFIG_FILE} must be 0 to 65535")
+        for field, value in asdict(self).items():
+            if isinstance(value, int) and value < 0:
+                raise InvalidArgument(f"{field}={value} in {CONFIG_FILE} must not be negative")
         if self.model_memory:
             parse_size("model_memory", self.model_memory)
         for field in ("sandbox_disk", "environments_disk"):
@@ -188,8 +180,6 @@ class NodeConfig:
             raise InvalidArgument(f"model_network={self.model_network!r} must be granted, off or trusted")
         if self.log_level not in ("debug", "info", "warning", "error"):
             raise InvalidArgument(f"log_level={self.log_level!r} must be debug, info, warning or error")
-        if not 0 <= self.gateway_port < 65536:
-            raise InvalidArgument(f"gateway_port={self.gateway_port} in {CONFIG_FILE} must be 0 to 65535")
         try:
             checked_labels(self.labels)
         except InvalidArgument as error:
@@ -234,14 +224,6 @@ class HttpAddress(NamedTuple):
         host = f"[{self.host}]" if ":" in self.host else self.host
         options = self.public and f" public={self.public}{' plain' * self.is_plain}"
         return f"{self.protocol}{'@' * bool(self.protocol)}{host}:{self.port}{'+' * self.or_next}{options}"
-
-
-def parse_address(text: str) -> tuple[str, int]:
-    """(host, port) of "HOST:PORT" or "[V6]:PORT". Raises InvalidArgument."""
-    match = re.fullmatch(r"(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):([0-9]{1,5})", text)
-    if match is None or not 1 <= int(match[3]) <= 65535:
-        raise InvalidArgument(f"{text[:80]!r} is not an address: write HOST:PORT, for example 192.168.1.10:7400")
-    return match[1] or match[2], int(match[3])
 
 
 def http_addresses(text: str) -> list[HttpAddress]:
