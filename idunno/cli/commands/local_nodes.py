@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import click
 
 from idunno.cli.common import render, running
-from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings
+from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings, stated
 from idunno.cli.common.running import agree, can_ask, note, result, usage
 from idunno.features.dashboard import cli as dashboard
 
@@ -360,7 +360,7 @@ def join(
         raise usage("--token TOKEN is missing")
     try:
         if adopt:
-            _adopt(address, token, path, listen, name, advertise)
+            _adopt(address, token, path, listen=listen, name=name, advertise=advertise)
             return
         if exist_ok and _report_existing(path, token):
             return
@@ -386,12 +386,10 @@ def _read_token() -> str:
         raise usage("standard input is not text: `--token -` reads the token from it") from None
 
 
-def _adopt(
-    address: str, token: str, directory: Path, listen: str | None, name: str | None, advertise: str | None
-) -> None:
+def _adopt(address: str, token: str, directory: Path, **options: str | None) -> None:
     from idunno.node.admin.adopt import adopt
 
-    response = adopt(address, token, directory, listen=listen, name=name, advertise=advertise)
+    response = adopt(address, token, directory, **stated(options))
 
     def show() -> None:
         click.echo(

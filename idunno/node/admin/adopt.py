@@ -45,17 +45,10 @@ READ_BYTES = 1024 * 1024
 
 
 def adopt(
-    address: str,
-    token: str,
-    directory: Path,
-    *,
-    listen: str | None = None,
-    name: str | None = None,
-    advertise: str | None = None,
-    step: identity_switch.Step = identity_switch.quiet,
+    address: str, token: str, directory: Path, *, step: identity_switch.Step = identity_switch.quiet, **settings: Any
 ) -> dict[str, Any]:
     """Make the node of `directory` a member of the cluster at `address`. Do not call this in an
-    event loop.
+    event loop. `settings` replace those of its node.toml.
 
     Returns {cluster, node, name, directory, blocks, quarantined, aside}.
     Raises Conflict, InvalidArgument, and what joining raises.
@@ -66,26 +59,15 @@ def adopt(
             identity_switch.finish(directory, step)
             return _result(directory, begun, 0, 0)
         old = load_identity(directory)
-        config = _config(directory, listen, name, advertise)
+        config = replace(load_config(directory), **settings)
         step("enrol")
         before = "" if has_left(directory) else old.cluster  # a node that has left may come back as a new one
         newcomer, ca_pem, response = run_async(enroll(address, token, directory, config, before=before))
         step("read the blocks")
         good, bad = count_blocks(directory)
         parties = [identity_switch.Party(newcomer.node, response.name)]
-        at = iso_time(now_ms())
-        aside = f"recovered-from-{old.cluster[:8]}-{at[:19].replace(':', '').replace('-', '')}-{secrets.token_hex(2)}"
-        plan = identity_switch.Plan(
-            identity_switch.FORMAT,
-            "adopt",
-            secrets.token_hex(8),
-            response.cluster,
-            old.cluster,
-            parties,
-            aside,
-            list(NAMES),
-            at,
-        )
+        recovery, at = secrets.token_hex(8), iso_time(now_ms())
+        plan = identity_switch.Plan.of("adopt", recovery, response.cluster, old.cluster, parties, list(NAMES), at)
         config = replace(config, name=response.name)
         identity_switch.prepare(directory, plan, lambda place: _fill(place, config, newcomer, ca_pem, response), step)
         identity_switch.decide(directory, step)
@@ -104,16 +86,6 @@ def _result(directory: Path, plan: identity_switch.Plan, good: int, bad: int) ->
         "quarantined": bad,
         "aside": plan.aside,
     }
-
-
-def _config(directory: Path, listen: str | None, name: str | None, advertise: str | None) -> NodeConfig:
-    config = load_config(directory)
-    return replace(
-        config,
-        listen=config.listen if listen is None else listen,
-        name=config.name if name is None else name,
-        advertise=config.advertise if advertise is None else advertise,
-    )
 
 
 def _fill(place: Path, config: NodeConfig, newcomer: Newcomer, ca_pem: bytes, response: EnrollResponse) -> None:

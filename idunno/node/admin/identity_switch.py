@@ -67,6 +67,15 @@ class Plan(msgspec.Struct, frozen=True):
     names: list[str]  # the new files
     at: str
 
+    @classmethod
+    def of(
+        cls, what: str, recovery: str, cluster: str, before: str, parties: list[Party], names: list[str], at: str
+    ) -> Plan:
+        """A new plan, with a name for the folder of the old files."""
+        stamp = at[:19].replace(":", "").replace("-", "")
+        aside = f"recovered-from-{before[:8] or 'nothing'}-{stamp}-{recovery[:4]}"
+        return cls(FORMAT, what, recovery, cluster, before, parties, aside, names, at)
+
 
 def quiet(_: str) -> None:
     """A Step that does nothing."""

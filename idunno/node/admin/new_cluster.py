@@ -149,25 +149,13 @@ def prepare(
     """Make `recovered.new/` in every directory."""
     plans = []
     parties = [identity_switch.Party(founder.record.node, founder.record.name) for founder in founders]
-    stamp = iso_time(new.at_ms)[:19].replace(":", "").replace("-", "")
+    at = iso_time(new.at_ms)
     for founder, record in zip(founders, new.nodes, strict=True):
         names = [IDENTITY_FILE, "log", "ca.pem", "node.pem", "node.key", "cluster.key", PEERS_FILE]
         names += ["ca.key"] if record.voter else []
         names += [RECOVERED_FILE] if new.past else []
         names += [CONFIG_FILE] if founder.config is not None else []
-        before = founder.before[:8] or "nothing"
-        aside = f"recovered-from-{before}-{stamp}-{new.recovery[:4]}"
-        plan = identity_switch.Plan(
-            identity_switch.FORMAT,
-            new.what,
-            new.recovery,
-            new.cluster,
-            founder.before,
-            parties,
-            aside,
-            names,
-            iso_time(new.at_ms),
-        )
+        plan = identity_switch.Plan.of(new.what, new.recovery, new.cluster, founder.before, parties, names, at)
         identity_switch.prepare(founder.directory, plan, _filler(new, record, machine, term, founder.config), step)
         plans.append(plan)
     return plans
