@@ -43,31 +43,15 @@ class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
     Only fsspec's own caches use `block_size`, and by default a file has none of them.
     """
 
-    def __init__(
-        self,
-        fs: IdunnoFileSystem,
-        info: FileInfo,
-        *,
-        block_size: int | None = None,
-        cache_type: str = "none",
-        cache_options: dict[str, Any] | None = None,
-    ) -> None:
+    def __init__(self, fs: IdunnoFileSystem, info: FileInfo, **buffering: Any) -> None:
         self._info = info
         self._starts = [0, *accumulate(block.size for block in info.blocks)]
         self._reader: Reader | None = None
         self._connection: Connection | None = None  # the reader's
         self._held_at, self._held = 0, memoryview(b"")
         self._details = file_entry(info.name, info)
-        super().__init__(
-            fs,
-            info.name,
-            "rb",
-            block_size or BLOCK_BYTES_MAX,
-            cache_type=cache_type,
-            cache_options=cache_options,
-            size=info.size,
-            version=info.version,  # fsspec pickles it, so an unpickled copy stays at this version
-        )
+        # fsspec pickles `version`, so an unpickled copy stays at this version.
+        super().__init__(fs, info.name, "rb", size=info.size, version=info.version, **buffering)
 
     def readuntil(self, char: bytes = b"\n", blocks: int | None = None) -> bytes:
         found: bytes = super().readuntil(char, blocks or LINE_BYTES)
@@ -114,8 +98,7 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         *,
         if_version: int | None,
         before: FileInfo | None = None,
-        block_size: int | None = None,
-        autocommit: bool = True,
+        **buffering: Any,
     ) -> None:
         """`before`: the version whose content the new one begins with."""
         self.version: int | None = None
@@ -126,7 +109,7 @@ class WriteFile(AbstractBufferedFile):  # type: ignore[misc]
         self._process, self._opened_while = os.getpid(), left_by()
         self._warned = self._dropped = False
         _written[id(self)] = self
-        super().__init__(fs, path, mode, block_size or BLOCK_BYTES_MAX, autocommit)
+        super().__init__(fs, path, mode, **buffering)
         self.loc = before.size if before is not None else 0
 
     def write(self, data: Buffer) -> int:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -30,6 +30,7 @@ from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import check_file_name
 from idunno.client.connection.base import REQUEST_S, TRANSFER_S
 from idunno.client.files.transfer import Progress, several
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.fs.cache_files import discard_half
 from idunno.fs.connection import Connection, connection
 from idunno.fs.errors import ConflictError, os_error
@@ -209,6 +210,7 @@ class IdunnoFileSystem(LiteralNames):
     ) -> ReadFile | WriteFile:
         """`size` (from fsspec, for pickled files) and `default_cache` (from dask) change
         nothing."""
+        block_size = block_size or BLOCK_BYTES_MAX
         if mode == "rb":
             info = self._stat(path, version)
             return ReadFile(self, info, block_size=block_size, cache_type=cache_type, cache_options=cache_options)
@@ -371,22 +373,7 @@ class IdunnoFileSystem(LiteralNames):
             info = self._stat(source)
             self._copy(info, target)
             copied[source] = info.version
-        changed: list[str] = []
-
-        async def delete(files: FileClient, name: str, version: int) -> None:
-            try:
-                if (await files.stat(name)).version != version:
-                    changed.append(name)
-                    return
-                await files.delete(name)
-            except NotFound:
-                return  # another client has just deleted it
-
-        async def delete_all(files: FileClient) -> None:
-            await several((0, partial(delete, files, name, version)) for name, version in copied.items())
-
-        self._call(", ".join(list(copied)[:3]), delete_all)
-        if changed:
+        if changed := self._call(", ".join(list(copied)[:3]), partial(_delete_all, versions=copied)):
             raise ConflictError(
                 errno.ESTALE,
                 f"{len(changed)} of the files copied were stored again meanwhile, and were kept",
@@ -443,17 +430,7 @@ class IdunnoFileSystem(LiteralNames):
             names.update(dict.fromkeys(self.find(one, maxdepth=maxdepth)))
             if one not in names and self.info(one)["type"] == "file":
                 names[one] = None
-
-        async def delete(files: FileClient, name: str) -> None:
-            try:
-                await files.delete(name)
-            except NotFound:
-                return  # another client has just deleted it
-
-        async def delete_all(files: FileClient) -> None:
-            await several((0, partial(delete, files, name)) for name in names)
-
-        self._call(", ".join(chosen[:3]), delete_all)
+        self._call(", ".join(chosen[:3]), partial(_delete_all, versions=names))
 
     # ----------------------------------------------------------------------------------------------
 
@@ -494,6 +471,21 @@ class IdunnoFileSystem(LiteralNames):
             return check_file_name(path)
         except IdunnoError as error:
             raise os_error(error, path) from error
+
+
+async def _delete_all(files: FileClient, versions: Mapping[str, int | None]) -> list[str]:
+    """Delete each file that still has its version; None means any. Returns the other files."""
+    changed = []
+
+    async def delete(name: str, version: int | None) -> None:
+        with suppress(NotFound):  # another client has just deleted it
+            if version is None or (await files.stat(name)).version == version:
+                await files.delete(name)
+            else:
+                changed.append(name)
+
+    await several((0, partial(delete, name, version)) for name, version in versions.items())
+    return changed
 
 
 def _progress(callback: Callback) -> Progress:

@@ -12,6 +12,7 @@ import os
 import stat
 import threading
 from collections.abc import Callable, Coroutine, Iterable
+from concurrent.futures import Future
 from typing import IO, Any, Final, Protocol, TypeVar
 
 from idunno.base.descriptors import set_direct, start_writing, write_direct
@@ -129,28 +130,17 @@ def _steady(file: IO[bytes], *, aside: bool) -> Source:
 async def _in_daemon(work: Callable[[], bytes]) -> bytes:
     """Run `work` in a daemon thread. Unlike the thread of an executor, it does not hold up the end
     of the program."""
-    loop = asyncio.get_running_loop()
-    done: asyncio.Future[bytes] = loop.create_future()
-
-    def deliver(content: bytes, error: Exception | None) -> None:
-        if done.cancelled():
-            return
-        if error is not None:
-            done.set_exception(error)
-        else:
-            done.set_result(content)
+    done = Future[bytes]()
+    done.set_running_or_notify_cancel()  # so that it takes the outcome also after its caller was cancelled
 
     def run() -> None:
-        content, failure = b"", None
         try:
-            content = work()
+            done.set_result(work())
         except Exception as error:  # noqa: BLE001 - the caller gets whatever a program's own file raises
-            failure = error
-        if not loop.is_closed():
-            loop.call_soon_threadsafe(deliver, content, failure)
+            done.set_exception(error)
 
     threading.Thread(target=run, name="idunno-read", daemon=True).start()
-    return await done
+    return await asyncio.wrap_future(done)
 
 
 def sink_of(file: Writable) -> Sink:
