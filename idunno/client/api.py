@@ -19,7 +19,7 @@ from idunno.client.admin.backups import Backups
 from idunno.client.admin.dumps import Dumps
 from idunno.client.admin.operations import Operations
 from idunno.client.admin.scheduling import SchedulerReports
-from idunno.client.connection.base import Deadline
+from idunno.client.connection.base import Deadline, log
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
 from idunno.client.declarations.steps import Change
@@ -126,9 +126,14 @@ class Cluster(
         """
         from idunno.client.declarations import declarations
 
-        return await declarations.apply(
-            self, Path(path), prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed, told=told
+        steps = await declarations.steps_to(
+            self, Path(path), prune=prune, keep_owner=keep_owner, told=told or log.warning
         )
+        changes = [step.change for step in steps]
+        if (agreed is None or agreed(changes)) and not dry_run:
+            for step in steps:
+                await step.do()
+        return changes
 
     async def export(
         self, path: str | os.PathLike[str] | None = None, *, models: str | os.PathLike[str] | None = None

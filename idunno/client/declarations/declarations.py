@@ -23,7 +23,6 @@ from idunno.base.ids import APPLICATION_PREFIX, application_named, check_file_na
 from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
 from idunno.client import compat
-from idunno.client.connection.base import log
 from idunno.client.declarations.datasets import dataset_steps
 from idunno.client.declarations.models import (
     entry_with,
@@ -59,28 +58,6 @@ from idunno.wire.calls import Empty
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-
-
-async def apply(
-    cluster: Cluster,
-    path: Path,
-    *,
-    prune: bool,
-    dry_run: bool,
-    keep_owner: bool,
-    agreed: Callable[[list[Change]], bool] | None,
-    told: Callable[[str], None] | None,
-) -> list[Change]:
-    try:
-        file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
-    except InvalidArgument as error:
-        raise InvalidArgument(f"{path}: {error}") from None
-    steps = await _steps(cluster, file, path.parent, prune=prune, keep_owner=keep_owner, told=told or log.warning)
-    changes = [step.change for step in steps]
-    if (agreed is None or agreed(changes)) and not dry_run:
-        for step in steps:
-            await step.do()
-    return changes
 
 
 async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: str | os.PathLike[str] | None) -> str:
@@ -182,9 +159,14 @@ async def _fetch_model(cluster: Cluster, stored: StoredModel, folder: Path) -> N
         await cluster.get(file.name, target, version=file.version)
 
 
-async def _steps(
-    cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool, told: Callable[[str], None]
+async def steps_to(
+    cluster: Cluster, path: Path, *, prune: bool, keep_owner: bool, told: Callable[[str], None]
 ) -> list[Step]:
+    """The steps that make the cluster match the file at `path`, in order."""
+    try:
+        file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{path}: {error}") from None
     deployed = {info.model: info.state for info in await cluster.models()}
     listed = await cluster.applications()
     there = {one.name: one for one in listed if not one.trial}
@@ -200,7 +182,7 @@ async def _steps(
             cluster,
             name,
             entry,
-            folder,
+            path.parent,
             stored,
             has_failed=has_failed,
             in_rollout=name in rollouts,

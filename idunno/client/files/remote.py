@@ -1,20 +1,16 @@
 # Temporary copies of what is in an object store.
 from __future__ import annotations
 
-import asyncio
 import tempfile
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.files.transfer import Progress
 from idunno.connectors.registry import connector_of
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.options import ProjectOptions
 
 
 @contextmanager
@@ -32,21 +28,6 @@ def is_in_bucket(path: object) -> bool:
     node connect."""
     connector = connector_of(path)
     return connector is not None and not connector.is_broker and not connector.is_database
-
-
-@asynccontextmanager
-async def fetched_model(
-    url: str, api: str, choices: Choices, progress: Progress | None, project: ProjectOptions | None = None
-) -> AsyncIterator[FoundModel]:
-    """The model in a bucket. Its files exist until the block ends."""
-    from idunno.models.projects.find import find_project
-
-    connector, bucket = connector_of(url), "/".join(url.split("/")[:3])
-    assert connector is not None
-    with local_copy(bucket) as folder:
-        path = await connector.load().fetch_model(url, folder, progress)
-        found = await asyncio.to_thread(find_project, path, api, choices, project or ProjectOptions())
-        yield as_remote(found, path, folder, bucket)
 
 
 def as_remote(found: FoundModel, path: Path, folder: Path, shown: str) -> FoundModel:

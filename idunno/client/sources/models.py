@@ -16,12 +16,12 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
-from idunno.client.files.remote import as_remote, fetched_model, is_in_bucket, local_copy
+from idunno.client.files.remote import as_remote, is_in_bucket, local_copy
 from idunno.client.files.transfer import Progress
 from idunno.client.hub.sources import source_of
 from idunno.client.sources import mlflow
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity
-from idunno.connectors.registry import without_secrets
+from idunno.connectors.registry import connector_of, without_secrets
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.options import ProjectOptions
@@ -70,14 +70,12 @@ async def fetched(
     from idunno.models.projects.find import find_project
 
     url = str(resolved.path)
-    if is_in_bucket(url):
-        async with fetched_model(url, api, choices, progress, project) as found:
-            yield found
-        return
-    stored = _STORED.match(url)
-    shown = "sdfs:" if stored else resolved.source
+    connector, stored = connector_of(url), _STORED.match(url)
+    shown = "/".join(url.split("/")[:3]) if connector else "sdfs:" if stored else resolved.source
     with local_copy(shown) as folder:
-        if stored:
+        if connector is not None:
+            path = await connector.load().fetch_model(url, folder, progress)
+        elif stored:
             from idunno.client.sources.stored import fetch_model  # it imports model kinds
 
             path = await fetch_model(client, stored[1], folder, progress)

@@ -13,11 +13,13 @@ import pyarrow.parquet as pq
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied, Unavailable
-from idunno.client.files.remote import fetched_model
 from idunno.client.jobs.connectors import Source, source_of, target_of
+from idunno.client.sources.models import fetched
+from idunno.client.sources.provenance import Resolved
 from idunno.connectors import registry
 from idunno.connectors.s3.client import buckets, downloads, open_input, outputs
 from idunno.models.kinds.repositories import Choices
+from idunno.models.projects.options import ProjectOptions
 from tests.connectors import seaweed
 
 pytestmark = pytest.mark.slow
@@ -268,12 +270,16 @@ def test_a_url_that_jobs_cannot_use_says_what_to_do(monkeypatch):
         source_of("s3://data/a.csv")
 
 
+def fetched_model(url, progress):
+    return fetched(None, Resolved(url), "", Choices(), progress, ProjectOptions())
+
+
 async def test_a_model_file_takes_its_side_files_and_nothing_else(s3):
     script = "import helper\ndef predict(batch): return open('tables/a.json')"
     side = {"helper.py": "'words.txt'", "words.txt": "w", "tables/a.json": "{}", "dog.pkl": "p", "names.txt": "a\nb"}
     fill(s3, {"dog.py": script, "dog.toml": 'labels = "names.txt"', **side, "cat.py": "x" * 9999})
     totals = []
-    async with fetched_model(f"{s3.url}/dog.py", "", Choices(), lambda _, total: totals.append(total)) as found:
+    async with fetched_model(f"{s3.url}/dog.py", lambda _, total: totals.append(total)) as found:
         assert {file.name for file in found.local} == {"dog.py", "model.toml", *side}
     assert max(totals) < 9999
     assert not found.local[0].path.exists()
@@ -289,9 +295,9 @@ async def test_an_onnx_model_takes_its_weights(s3, tmp_path):
     onnx.save(model, tmp_path / "a.onnx", save_as_external_data=True, location="weights.bin", size_threshold=0)
     fill(s3, {"a.onnx": (tmp_path / "a.onnx").read_bytes()})
     with pytest.raises(InvalidArgument, match=f"{s3.url}/a.onnx keeps its weights in weights.bin"):
-        async with fetched_model(f"{s3.url}/a.onnx", "", Choices(), None):
+        async with fetched_model(f"{s3.url}/a.onnx", None):
             pass
     fill(s3, {"weights.bin": (tmp_path / "weights.bin").read_bytes()})
     for url in (f"{s3.url}/a.onnx", s3.url):
-        async with fetched_model(url, "", Choices(), None) as found:
+        async with fetched_model(url, None) as found:
             assert [file.name for file in found.local] == ["a.onnx", "weights.bin"]
