@@ -39,7 +39,7 @@ class AccuracyRoutes:
 
     async def _accuracy(self, request: Request, model: str) -> None:
         async with self._clients.cluster(request, METRICS) as cluster:
-            request.respond(msgspec.json.encode((await cluster.accuracy(model)).document()))
+            request.respond_json((await cluster.accuracy(model)).document())
 
     async def _feedback(self, request: Request, model: str) -> None:
         if len(request.body) > BODY_BYTES_MAX:
@@ -47,7 +47,7 @@ class AccuracyRoutes:
         chosen, turn = _parameters(request), self._turn if len(request.body) > SMALL_BYTES else nullcontext()
         async with self._clients.cluster(request, FEEDBACK) as cluster, turn:
             found = await cluster.feedback(model, await asyncio.to_thread(_labels, request), **chosen)
-        request.respond(msgspec.json.encode(found))
+        request.respond_json(found)
 
 
 def _parameters(request: Request) -> dict[str, Any]:

@@ -91,7 +91,7 @@ class DurableRoutes:
             info = await submit_request(cluster, job, inference.model, body.content, body.kind, body.options)
             if prefers_async(request):
                 headers = location(info.job) + b"preference-applied: respond-async\r\n"
-                return request.respond(msgspec.json.encode(_state(info)), 202, headers=headers)
+                return request.respond_json(_state(info), 202, headers=headers)
             try:
                 async with asyncio.timeout(inference.endpoint.deadline_s):
                     found = await _response_for(request, cluster, info)
@@ -132,7 +132,7 @@ class DurableRoutes:
                 }
                 body |= {"note": found.note} if found.note else {}
                 body |= {"default": True, "why": found.default} if found.default else {}
-        request.respond(msgspec.json.encode(body))
+        request.respond_json(body)
 
 
 def _state(info: JobInfo) -> dict[str, Any]:

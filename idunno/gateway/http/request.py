@@ -94,6 +94,9 @@ class Request:
         """`headers`: additional lines, each ending in CRLF."""
         self.connection.respond(self, status, body, kind, headers)
 
+    def respond_json(self, value: object, status: int = 200, headers: bytes = b"") -> None:
+        self.respond(msgspec.json.encode(value), status, JSON, headers)
+
     def begin_stream(self, kind: bytes, headers: bytes = b"") -> None:
         """Respond in pieces: `stream` sends each, and `end_stream` ends the response. Raises
         InvalidArgument."""

@@ -174,7 +174,7 @@ async def _call(cluster: Cluster, method: Method[Q, A], asked: Q) -> A:
 
 def _respond(request: Request, body: object) -> None:
     if not request.is_over:
-        request.respond(msgspec.json.encode(body))
+        request.respond_json(body)
 
 
 def _read_create(body: bytes) -> _Create:

@@ -9,8 +9,6 @@ from importlib.resources import files
 from typing import Final
 from urllib.parse import parse_qsl
 
-import msgspec
-
 from idunno.base.errors import NotFound
 from idunno.gateway.http.request import Request
 
@@ -41,7 +39,7 @@ def query_of(request: Request) -> dict[str, str]:
 
 
 def respond_json(request: Request, value: object) -> None:
-    request.respond(msgspec.json.encode(value), headers=PRIVATE)
+    request.respond_json(value, headers=PRIVATE)
 
 
 @cache

@@ -60,7 +60,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 async def _status(request: Request, clients: UserClients) -> None:
     async with clients.as_reader() as cluster:
         status = await cluster.status()
-    request.respond(msgspec.json.encode({"is_leader": status.scheduler == status.node}))
+    request.respond_json({"is_leader": status.scheduler == status.node})
 
 
 async def _control(request: Request, clients: UserClients) -> None:

@@ -127,7 +127,7 @@ class Queries:
             group: [{name: {key: str(value) for key, value in values.items()}} for name, values in found.items()]
             for group, found in groups.items()
         }
-        request.respond(msgspec.json.encode(listed))
+        request.respond_json(listed)
 
     def _meter(self, name: str) -> Meter:
         if name not in self._meters:
@@ -185,7 +185,7 @@ class _Prediction(HttpPrediction):
         for meter in self.meters:
             meter.add(len(found), now - self.started, now, is_default=bool(outputs.default))
         found = [{"query_id": number, **one} for number, one in zip(self.ids, found, strict=True)]
-        self.request.respond(msgspec.json.encode(found[0] if len(found) == 1 else {"batch_predictions": found}))
+        self.request.respond_json(found[0] if len(found) == 1 else {"batch_predictions": found})
 
 
 def _output(value: bytes) -> Any:

@@ -66,7 +66,7 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
     yield HttpRoute(
         "GET",
         "/gateway/buildinfo",
-        lambda request: _respond(request, {"name": "idunno", "version": VERSION}),
+        lambda request: request.respond_json({"name": "idunno", "version": VERSION}),
         early=True,
     )
     yield HttpRoute("POST", "/gateway/application/{name}", serving.by_signature, Role.USER, allow=FOR_PREDICT)
@@ -165,7 +165,7 @@ class _Object(HttpPrediction):
         ]
         names = dict.fromkeys(name for row in rows for name in row)
         is_one = len(rows) == 1 and not self._is_batch()
-        _respond(self.request, rows[0] if is_one else {name: [row.get(name) for row in rows] for name in names})
+        self.request.respond_json(rows[0] if is_one else {name: [row.get(name) for row in rows] for name in names})
 
     def _of_stage(self, place: int) -> tuple[signatures.Signature | None, str]:
         """The signature of the stage's first model, and the output part that is passed on."""
@@ -197,7 +197,7 @@ def _managed(
             models = {one.model: one for one in await cluster.models()}
             found = await work(_Manager(cluster, request, applications, models, service.check_alias), **names)
         if not request.is_over:
-            _respond(request, found)
+            request.respond_json(found)
 
     return serve
 
@@ -526,7 +526,3 @@ def _read(body: bytes, kind: type[T]) -> T:
         return msgspec.json.decode(body, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidArgument(f"the body is not the JSON that this route takes: {error}") from None
-
-
-def _respond(request: Request, value: object) -> None:
-    request.respond(msgspec.json.encode(value))

@@ -10,8 +10,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-import msgspec
-
 from idunno.base.version import VERSION
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
@@ -261,7 +259,7 @@ def with_document(routes: Iterable[HttpRoute], service: InferenceService) -> lis
         every = dict(_served(service, rights))
         served = {name: every[name] for name in rights.visible(every)[:MODELS_MAX]}
         usable = [route for route in found if not (rights.is_limited and route.allow.isdisjoint(rights.allow))]
-        return request.respond(msgspec.json.encode(describe(usable, served, needs_key=bool(request.user))))
+        return request.respond_json(describe(usable, served, needs_key=bool(request.user)))
 
     found = (*routes, HttpRoute("GET", "/openapi.json", serve, allow=FOR_CALLERS))
     return list(found)

@@ -54,8 +54,7 @@ class NativeRoutes:
         yield HttpRoute("GET", "/readyz", self.readyz, Role.ANYONE)
 
     def index(self, request: Request) -> None:
-        _respond(
-            request,
+        request.respond_json(
             {
                 "name": "idunno",
                 "version": VERSION,
@@ -64,17 +63,17 @@ class NativeRoutes:
                 "applications": sorted(self._service.applications.plans),
                 "api": "/openapi.json",
                 "docs": "/docs",
-            },
+            }
         )
 
     def list(self, request: Request) -> None:
         routes = self._service.backend.routes
-        _respond(request, [_summary(routes[name]) for name in request.rights.visible(routes)])
+        request.respond_json([_summary(routes[name]) for name in request.rights.visible(routes)])
 
     def model(self, request: Request, model: str) -> None:
         if (plan := self._service.applications.plans.get(model)) is not None:
             definition = {} if request.rights.is_limited else {"application": plan.application}
-            return _respond(request, {"model": model, "kind": "application"} | definition)
+            return request.respond_json({"model": model, "kind": "application"} | definition)
         route = self._service.route(model)
         if route.signature_pending:
             return wait_for_signature(request, lambda request: self.model(request, model))
@@ -96,7 +95,7 @@ class NativeRoutes:
                 "task": signature.task,
                 "endpoints": [f"/v1/{endpoint}" for endpoint in signature.endpoints],
             }
-        return _respond(request, _summary(route) | details)
+        return request.respond_json(_summary(route) | details)
 
     def predict(self, request: Request, model: str) -> None:
         body, headers = request.body, request.headers
@@ -128,14 +127,14 @@ class NativeRoutes:
 
     def healthz(self, request: Request) -> None:
         """The process is alive."""
-        _respond(request, {"status": "ok"})
+        request.respond_json({"status": "ok"})
 
     def readyz(self, request: Request) -> None:
         """Raises NotReady while the node starts, stops or cannot serve."""
         check_ready(self._service, request)
         if not request.connection.site.has_quorum and _QUORUM.search(request.target):
             raise NotReady("this node does not reach a quorum: it serves only the models that it can reach")
-        _respond(request, {"status": "ok"} | ({} if request.is_stranger else {"node": self._service.backend.node}))
+        request.respond_json({"status": "ok"} | ({} if request.is_stranger else {"node": self._service.backend.node}))
 
 
 class _Values(HttpPrediction):
@@ -228,7 +227,3 @@ def json_response(endpoint: ModelEndpoint, outputs: Outputs, rights: Rights = UN
         note += b',"job":"%b"' % outputs.job.encode() if outputs.job else b""
     values = b",".join(outputs.values)
     return b'{"model":%b,"version":%d,"outputs":[%b]%b}' % (endpoint.name, outputs.version, values, note)
-
-
-def _respond(request: Request, value: object) -> None:
-    request.respond(msgspec.json.encode(value))

@@ -62,7 +62,7 @@ class OipRoutes:
         self._service, self._read_large, self._tasks = service, read_large, Tasks()
 
     def reply(self, request: Request, document: object) -> None:
-        request.respond(msgspec.json.encode(document))
+        request.respond_json(document)
 
     def routes(self) -> Iterator[HttpRoute]:
         yield HttpRoute("GET", "/v2", self.server, early=True, allow=FOR_CALLERS)

@@ -107,7 +107,7 @@ def _list(request: Request, service: InferenceService) -> None:
         chats = [model for model in found if f"/v1/{CHAT}" in model["endpoints"]]
         names = [model["id"] for model in chats] or [None]
         page = {"data": chats, "has_more": False, "first_id": names[0], "last_id": names[-1]}
-    return request.respond(msgspec.json.encode(page))
+    return request.respond_json(page)
 
 
 def _show(request: Request, service: InferenceService, model: str) -> None:
@@ -116,7 +116,7 @@ def _show(request: Request, service: InferenceService, model: str) -> None:
         return wait_for_signature(request, partial(_show, service=service, model=model))
     if route.signature is None or not route.signature.endpoints:
         raise model_not_found(NotFound(f"model {route.model} is not served below /v1: see /models/{route.model}"))
-    return request.respond(msgspec.json.encode(_described(route, request)))
+    return request.respond_json(_described(route, request))
 
 
 def _described(route: ModelRoute, request: Request) -> dict[str, Any]:

@@ -70,7 +70,7 @@ def _ping(request: Request, service: InferenceService) -> None:
 def _list(request: Request, service: InferenceService) -> None:
     service.check_caught_up()
     names = request.rights.visible(name for name, route in service.backend.routes.items() if route.state == "deployed")
-    request.respond(msgspec.json.encode({"models": [{"modelName": name, "modelUrl": f"{name}.mar"} for name in names]}))
+    request.respond_json({"models": [{"modelName": name, "modelUrl": f"{name}.mar"} for name in names]})
 
 
 def _predict(request: Request, service: InferenceService, model: str, version: str = "") -> None:
