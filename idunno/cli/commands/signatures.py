@@ -19,11 +19,8 @@ from idunno.models.signature import COMPILED, DEFAULT, IMAGE, call_timeout_s
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.serving.signatures import ModelSignature
-    from idunno.features.accuracy.api import Accuracy
-    from idunno.features.drift.api import Drift
     from idunno.features.execution.api import ModelParts
     from idunno.models.signature import ImagePreprocessing, TensorSpec
-    from idunno.scheduler.api.canary import CanaryReport
 
 NAMES_SHOWN: Final = 8
 """The number of column names or labels shown. `--json` has all of them."""
@@ -37,11 +34,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
     from idunno.client.serving.signatures import parts_of
 
     application = model.removeprefix(APPLICATION_PREFIX) or model
-    urls: list[str] = []
 
-    async def body(
-        cluster: Cluster,
-    ) -> tuple[ModelSignature, Drift | None, Accuracy | None, CanaryReport | None, list[str], ModelParts | None] | None:
+    async def body(cluster: Cluster) -> tuple[object, str] | None:
         try:
             found = await with_quorum(cluster, cluster.signature(model))
         except NotFound:
@@ -49,29 +43,33 @@ def show_signature(model: str, *, as_toml: bool) -> None:
                 return None
             raise
         if as_toml:
-            return found, None, None, None, [], None
-        urls.extend(await web_urls(cluster, found.model, found.kind))
+            from idunno.models.model_toml import write
+
+            text = write(found)
+            return text, text
+        urls = await web_urls(cluster, found.model, found.kind)
         may_differ = found.in_place or found.execution.startswith(COMPILED)
         by_worker = (await cluster.status()).mismatched if may_differ else {}
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
-        return found, days, scores, await cluster.canary(model), mismatched, await parts_of(cluster, found)
+        judged, parts = await cluster.canary(model), await parts_of(cluster, found)
+        page = [
+            *_page(found, mismatched, urls, parts),
+            *canary.lines(judged),
+            *drift.lines(days),
+            *accuracy.lines(scores),
+        ]
+        page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
+        document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
+        document |= {"urls": urls} if urls else {}
+        document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
+        return document, "".join(f"{render.printable(line)}\n" for line in page)
 
     if (shown := work(body)) is None:
         show_application(application)
         return
-    found, days, scores, judged, mismatched, parts = shown
-    if as_toml:
-        from idunno.models.model_toml import write
-
-        text = write(found)
-        result(text, lambda: click.echo(text, nl=False))
-        return
-    page = _page(found, days, mismatched, scores, judged, urls, parts)
-    document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
-    document |= {"urls": urls} if urls else {}
-    document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
-    result(document, "\n".join(map(render.printable, page)))
+    document, text = shown
+    result(document, lambda: click.echo(text, nl=False))
 
 
 def _json(found: ModelSignature) -> dict[str, Any]:
@@ -126,15 +124,7 @@ def _devices(found: ModelSignature) -> Iterator[str]:
         yield f"    it counts as {use.memory_bytes / 1e6:,.0f} MB on {use.id}"
 
 
-def _page(
-    found: ModelSignature,
-    days: Drift | None,
-    mismatched: Sequence[str] = (),
-    scores: Accuracy | None = None,
-    judged: CanaryReport | None = None,
-    urls: Sequence[str] = (),
-    parts: ModelParts | None = None,
-) -> Iterator[str]:
+def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: ModelParts | None) -> Iterator[str]:
     """`mismatched`: the workers that have turned off the model's compiled form."""
     from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
 
@@ -193,10 +183,6 @@ def _page(
     if mismatched:
         yield f"  turned off on {', '.join(mismatched)}: it differed from the library on real rows"
     yield from _devices(found)
-    yield from canary.lines(judged)
-    yield from drift.lines(days)
-    yield from accuracy.lines(scores)
-    yield f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit"
 
 
 def _execution(found: ModelSignature, report: ModelParts | None) -> Iterator[str]:
