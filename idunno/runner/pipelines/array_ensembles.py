@@ -3,6 +3,8 @@ results and the errors, and get all outputs that are not plainly regular."""
 
 from __future__ import annotations
 
+import itertools
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
@@ -89,18 +91,30 @@ def _distinct(columns: Sequence[Values]) -> tuple[Array, Array] | None:
     count = count_of(columns[0])
     positions = np.zeros(count, np.int64)
     for column in columns:
-        if isinstance(column, np.ndarray) and column.size == count:
-            codes = np.searchsorted(np.unique(column), column.reshape(count))
-        elif isinstance(column, list) and set(map(type, column)) in ({str}, {int}, {bool}):
-            numbers = {label: number for number, label in enumerate(dict.fromkeys(column))}
-            codes = np.fromiter(map(numbers.__getitem__, column), np.int64, count)
-        else:
+        if (codes := _codes(column)) is None:
             return None
-        pairs = positions * count + codes
-        positions = np.searchsorted(np.unique(pairs), pairs)
+        positions = positions * (codes.max() + 1) + codes
+        if positions.max() >= count:  # keep the numbers small
+            positions = np.unique(positions, return_inverse=True)[1]
+    positions = (np.cumsum(np.bincount(positions) > 0) - 1)[positions]
     examples = np.zeros(positions.max() + 1, np.int64)
     examples[positions] = np.arange(count)
     return examples, positions
+
+
+def _codes(labels: Values) -> Array | None:
+    """A small number for each row, equal for equal labels."""
+    if isinstance(labels, list) and type(labels[0]) is str:
+        numbers: dict[object, int] = defaultdict(itertools.count().__next__)
+        try:
+            codes = np.fromiter(map(numbers.__getitem__, labels), np.int64, len(labels))
+        except TypeError:  # a list or an object
+            return None
+        return codes if set(map(type, numbers)) == {str} else None
+    array = as_numbers(labels) if isinstance(labels, list) else labels
+    if not isinstance(array, np.ndarray) or array.size != len(array):
+        return None
+    return np.searchsorted(np.unique(array), array.reshape(-1))
 
 
 def _spread(labels: list[Any], positions: Array) -> Values:

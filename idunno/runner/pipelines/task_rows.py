@@ -127,6 +127,8 @@ def _as_result(values: Values) -> Values:
         return {key: _as_result(as_list(one) if isinstance(one, dict) else one) for key, one in values.items()}
     if isinstance(values, np.ndarray) and not np.isnan(values).all():
         return values.astype(np.float64, copy=False) if values.dtype.kind == "f" else values
+    if isinstance(values, list) and set(map(type, values)) == {str}:
+        return values
     data = typed_cells.encode_json(values)
     cells: list[Any] = typed_cells.with_nulls(values, mark=True) if b"null" in data else msgspec.json.decode(data)
     return cells
