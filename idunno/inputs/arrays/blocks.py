@@ -7,8 +7,9 @@ by row, with the rules and the errors of JSON values.
 from __future__ import annotations
 
 import io
+from functools import lru_cache
 from itertools import repeat
-from typing import Any
+from typing import Any, TypeGuard
 
 import numpy as np
 
@@ -76,17 +77,22 @@ class BlockReader:
     def _inputs(self, values: Values) -> Converted | Array | list[object]:
         """The rows for a model of tensors, or of any values."""
         signature = self._signature
-        head = as_list(take(values, slice(1 if isinstance(values, dict | np.ndarray) else HEAD_ROWS)))
-        objects = Objects(to_json(head), signature, self._want)
+        if isinstance(values, dict) and all(map(_has_numbers, values.values())) and not takes_raw(signature):
+            objects = _objects_of_numbers(tuple(values), signature.inputs, self._want)
+        else:
+            head = as_list(take(values, slice(HEAD_ROWS if isinstance(values, list) else 1)))
+            objects = Objects(to_json(head), signature, self._want)
         self.note = objects.note
         if takes_raw(signature):
             restore = with_nulls if signature.route or signature.stepwise else python_value
             return [objects.to_row(restore(row)) for row in as_list(values)]
-        columns: list[Values] = [values[key] for key in objects.keys] if isinstance(values, dict) else [values]
+        columns: list[Any] = [values[key] for key in objects.keys] if isinstance(values, dict) else [values]
         self._keep_types(columns)
+        if len(columns) > 1 and all(_has_numbers(one) and one.dtype == columns[0].dtype for one in columns):
+            columns = [np.array(columns).T]  # cast in one step
         if len(columns) == 1 and isinstance(columns[0], np.ndarray):
             if len(signature.inputs) == 1 and signature.inputs[0].type != TEXT:
-                return columns[0].copy()
+                return np.require(columns[0], requirements="W")
             columns = list(columns[0].T) if columns[0].ndim == 2 else columns
         if (arrays := input_arrays(columns, signature, _tensor_column)) is not None:
             return Converted(arrays, {})
@@ -128,6 +134,16 @@ class BlockReader:
         self._origin = Origin(types=tuple(types))
 
 
+@lru_cache(maxsize=16)
+def _objects_of_numbers(names: tuple[str, ...], inputs: tuple[TensorSpec, ...], want: ColumnSpec) -> Objects:
+    """The match of such columns to a model's tensors, which takes longer than a small model."""
+    return Objects([dict.fromkeys(names, 0)], Signature("", inputs, ()), want)
+
+
+def _has_numbers(column: Values) -> TypeGuard[Array]:
+    return isinstance(column, np.ndarray) and column.ndim == 1
+
+
 def _by_column(values: Values) -> Values:
     """The same rows, with columns for objects that have equal keys, and arrays for numbers."""
     if isinstance(values, list) and all(type(row) is dict and row and row.keys() == values[0].keys() for row in values):
@@ -152,15 +168,13 @@ def _tensor_column(cells: Values, spec: TensorSpec) -> Array | None:
     if spec.type == TEXT:
         words = to_json(cells) if isinstance(cells, list) else []
         return np.array(words, object) if set(map(type, words)) == {str} else None
-    if isinstance(cells, np.ndarray) and cells.ndim == 1:
-        return tensor_values.cast(cells, tensor_values.type_of(spec))
-    return None
+    return tensor_values.cast(cells, tensor_values.type_of(spec)) if _has_numbers(cells) else None
 
 
 def _frame_column(name: str | int, values: Values, declared: Column | None, errors: dict[int, str]) -> Any:
     """A column in the type that the model declares, else in its own, else as pandas infers it.
     The cells that do not fit are added to `errors`."""
-    own = values if isinstance(values, np.ndarray) and values.ndim == 1 else pandas_column(as_list(values))
+    own = values if _has_numbers(values) else pandas_column(as_list(values))
     if own is not None:
         if declared is None or declared.type in (JSON, str(own.dtype)):
             return own
