@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
@@ -31,6 +31,7 @@ from idunno.base.errors import (
     Unconfirmed,
 )
 from idunno.base.ids import Index, NodeId, Term
+from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.messages import PROPOSE, READ_INDEX, Propose, Proposed, ReadIndex, ReadIndexResponse
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.read_rounds import ROUND_S, TRANSIENT_ERRORS, ReadRounds
@@ -61,25 +62,6 @@ CREATES: Final = (*ADDS_CONTENT, c.AddNode, c.AddUser, c.AddToken)
 """Commands that create something. They are refused while the leader uses its log's reserve."""
 
 
-class Driver(Protocol):
-    """The part of consensus.driver.RaftDriver that this file needs."""
-
-    on_leader: list[Callable[[NodeId | None, Term], None]]
-
-    @property
-    def leader(self) -> NodeId | None: ...
-    @property
-    def is_leader(self) -> bool: ...
-    @property
-    def term(self) -> Term: ...
-    @property
-    def short_of_space(self) -> bool: ...
-
-    async def propose(self, payload: bytes, timeout_s: float) -> tuple[Index, int, Any]: ...
-    async def read_index(self, timeout_s: float) -> Index: ...
-    async def applied(self, index: Index, timeout_s: float) -> None: ...
-
-
 def is_idempotent(command: c.Command, request: str) -> bool:
     """Whether this command, under this request id, may be proposed a second time when the result of
     the first attempt is unknown."""
@@ -91,7 +73,7 @@ class Coordinator:
 
     def __init__(
         self,
-        driver: Driver,
+        driver: RaftDriver,
         machine: ClusterStateMachine,
         peers: Peers,
         me: NodeId,

@@ -217,7 +217,7 @@ class Parts:
             new_key=lambda: platform.random_bytes(32),
             silent_s=float(config.voter_silent_s),
         )
-        self.digests = Digests(self.coordinator, self.driver, self.peers, self.server, differs=self.fencing.differs)
+        self.digests = Digests(self.coordinator, self.peers, self.server, differs=self.fencing.differs)
         self.upgrades = Upgrades(self.coordinator, self.peers, self.server, problem=lambda: self.driver.problem or "")
         AddressCheck(self.server, coordination.check_token)
         self._make_files()

@@ -53,6 +53,7 @@ from idunno.scheduler.core.common.messages import (
     PollResponse,
     WorkerReport,
 )
+from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.attempts import PAUSE_MIN_S, Attempts, pause_s
 from idunno.wire.calls import Method
 from idunno.worker.core.cores import Cores
@@ -76,7 +77,7 @@ from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.storage.quick_loads import QuickLoads
 from idunno.worker.storage.scratch import Scratch
 from idunno.worker.tasks.slots import Slots
-from idunno.worker.tasks.state import Files, TaskContext
+from idunno.worker.tasks.state import TaskContext
 from idunno.worker.tasks.task import Task
 
 log = logging.getLogger("idunno.worker")
@@ -152,7 +153,7 @@ class Agent:
         me: NodeId,
         boot: int,
         call_scheduler: CallScheduler,
-        files: Files,
+        files: FileClient,
         disk: Disk,
         spawn: RunnerFactory,
         *,

@@ -22,7 +22,6 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import Index, NodeId, Term
 from idunno.base.tasks import Tasks
 from idunno.consensus.core.quorum import majority
-from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import ConfirmDigest, TakeDigest
 from idunno.coordinator.state_machine.schema.effects import DigestDue, DigestTold, Effect
@@ -59,23 +58,14 @@ class Digests:
     """Registers its handler. `differs(why)` is called once, when this node's state has diverged."""
 
     def __init__(
-        self,
-        coordinator: Coordinator,
-        driver: RaftDriver,
-        peers: Peers,
-        server: Registrar,
-        *,
-        differs: Callable[[str], None],
-        every_s: float = EVERY_S,
+        self, coordinator: Coordinator, peers: Peers, server: Registrar, *, differs: Callable[[str], None]
     ) -> None:
-        self._coordinator, self._driver, self._peers = coordinator, driver, peers
-        self._differs, self._every_s = differs, every_s
+        self._coordinator, self._peers, self._differs = coordinator, peers, differs
         self._index, self._digest = Index(0), b""  # the newest digest; empty until it is hashed
         self._expected: dict[Index, bytes] = {}  # what the newest digest should be, if that came first
         self._tasks = Tasks()
         self._hashing: asyncio.Task[None] | None = None
         self._leading: asyncio.Task[None] | None = None
-        self._hashed = asyncio.Event()
         self._compared_index = Index(0)  # for a leader: the last entry that it compared
         server.register(DIGEST, self._on_digest_request)
 
@@ -89,7 +79,6 @@ class Digests:
             if self._hashing is not None:
                 self._hashing.cancel()  # this is a replay, and only the newest digest matters
             self._index, self._digest, self._expected = index, b"", {}
-            self._hashed.clear()
             pieces = self._coordinator.machine.capture()
             self._hashing = self._tasks.begin(self._hash(index, pieces), "digest")
         elif isinstance(effect, DigestTold) and effect.of == self._index:
@@ -105,7 +94,6 @@ class Digests:
                 await asyncio.sleep(0)
                 end_s = now_s() + SLICE_S
         self._digest = hasher.digest()
-        self._hashed.set()
         self._compare()
 
     def _compare(self) -> None:
@@ -134,7 +122,7 @@ class Digests:
         now_s = asyncio.get_running_loop().time
         checked_s = now_s()
         while True:
-            await asyncio.sleep(self._every_s)
+            await asyncio.sleep(EVERY_S)
             machine = self._coordinator.machine
             if machine.index <= self._compared_index and now_s() - checked_s < IDLE_S:
                 continue
@@ -167,7 +155,7 @@ class Digests:
         found: dict[NodeId, bytes] = {}
         pause_s = 0.1
         while asyncio.get_running_loop().time() < end_s and self._index == index:
-            voters = sorted(self._driver.voters)
+            voters = sorted(self._coordinator.driver.voters)
             waiting = [node for node in voters if node not in found]
             for node, digest in zip(
                 waiting, await asyncio.gather(*(self._fetch_digest(n, index) for n in waiting)), strict=True

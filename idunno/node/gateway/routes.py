@@ -26,8 +26,9 @@ from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of
 from idunno.scheduler.state.unconfined import is_trusted
 from idunno.scheduler.state.views import is_loading
+from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.storage.signatures import Store, StoredSignature
+from idunno.worker.storage.signatures import StoredSignature
 
 log = logging.getLogger("idunno.gateway")
 
@@ -54,7 +55,7 @@ class GatewayRoutes:
         self,
         machine: ClusterStateMachine,
         channels: ProcessChannels,
-        store: Store | None,
+        store: FileClient | None,
         on_change: Callable[[str], None],
     ) -> None:
         self._machine, self._channels, self._store = machine, channels, store
@@ -139,7 +140,7 @@ class GatewayRoutes:
             holders=tuple(ready),
         )
 
-    async def _fetch(self, store: Store, version: _VersionState) -> None:
+    async def _fetch(self, store: FileClient, version: _VersionState) -> None:
         record = version.record
 
         def stop_waiting() -> None:

@@ -63,8 +63,8 @@ from idunno.node.gateway.stats import GatewayStats
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.core.common.application_records import with_tracking
 from idunno.scheduler.core.common.messages import Demand
+from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
-from idunno.worker.storage.signatures import Store
 
 log = logging.getLogger("idunno.gateway")
 
@@ -105,7 +105,7 @@ class GatewaySupervisor:
         *,
         get_invitation: Callable[[str], Awaitable[Invitation]] | None = None,
         on_demand: Callable[[list[Demand]], None] | None = None,
-        store: Store | None = None,
+        store: FileClient | None = None,
         pair: Pair = pair,
     ) -> None:
         self._name, self._machine, self._channels, self._spawn, self._pair = name, machine, channels, spawn, pair

@@ -24,6 +24,7 @@ from idunno.models import options
 from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import Lease
 from idunno.scheduler.core.dispatch.queues import PLAN
+from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.block_id import Offload
 from idunno.worker.datasets.output import Output
 from idunno.worker.datasets.source import Inspectors, Source
@@ -45,7 +46,7 @@ class Runs(msgspec.Struct, kw_only=True):
 
     coordinator: Coordinator
     stores: Stores
-    files: stored_files.Files
+    files: FileClient
     inspectors: Inspectors
     offload: Offload
     rng: random.Random

@@ -28,7 +28,7 @@ from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import is_trusted, refusal
-from idunno.sdfs.client.file_client import appending_to
+from idunno.sdfs.client.file_client import FileClient, appending_to
 from idunno.sdfs.core.environment_names import (
     ENVIRONMENTS,
     PACKAGE_CACHE,
@@ -47,7 +47,7 @@ from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.runner import Network
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import STORE_S
-from idunno.worker.storage.stored_files import Files, on_disk
+from idunno.worker.storage.stored_files import on_disk
 
 log = logging.getLogger("idunno.worker")
 
@@ -79,7 +79,7 @@ class Environments(ModelCode):
     def __init__(
         self,
         sandboxes: Sandboxes,
-        files: Files,
+        files: FileClient,
         machine: ClusterStateMachine,
         *,
         bytes_max: int,

@@ -14,9 +14,10 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, NotFound
+from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.environment_names import WHEEL_LISTS
 from idunno.worker.storage import stored_files
-from idunno.worker.storage.stored_files import Files, on_disk
+from idunno.worker.storage.stored_files import on_disk
 
 PLATFORM: Final = f"{sys.implementation.cache_tag}-{os.uname().machine}"
 
@@ -40,7 +41,7 @@ class WheelList(msgspec.Struct, frozen=True):
 class StoredLists:
     """The lists of one environment, as they were read last. All methods raise IdunnoError."""
 
-    def __init__(self, files: Files, folder: str) -> None:
+    def __init__(self, files: FileClient, folder: str) -> None:
         self._files, self._folder = files, folder
         self.name = folder + WHEEL_LISTS
         self.lists: list[WheelList] = []

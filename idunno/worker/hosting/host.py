@@ -31,6 +31,7 @@ from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.printed_lines import without_lines
+from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.recent_cost import RecentCost
@@ -47,7 +48,7 @@ from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, next_state
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.model_files import ModelFiles
-from idunno.worker.storage.signatures import Store, StoredSignature, digest
+from idunno.worker.storage.signatures import StoredSignature, digest
 
 log = logging.getLogger("idunno.worker")
 
@@ -75,7 +76,7 @@ class ModelHost:
         local_path: Callable[[str], str],
         files_of: Callable[[Assignment], Awaitable[Sequence[ModelFile]]],
         on_change: Callable[[ModelHost], None],
-        store: Store,
+        store: FileClient,
         code: ModelCode,
         prepare_replay: PrepareReplay | None = None,
         secrets: SecretSource | None = None,

@@ -21,7 +21,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from itertools import accumulate, count, groupby
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 
@@ -29,7 +29,7 @@ from idunno.base.disk import Buffer, Disk, File
 from idunno.base.errors import Corrupt, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import BlockId, check_file_name
 from idunno.coordinator.state_machine.schema.records import Block
-from idunno.sdfs.client.download import Sink
+from idunno.sdfs.client.file_client import FileClient
 
 log = logging.getLogger("idunno.worker")
 
@@ -43,15 +43,6 @@ UNUSED_S: Final = 60.0
 """Long enough for the next task or job on an input, and for a quick rollback."""
 READ_AHEAD: Final = 256 * 1024
 """Readers buffer what follows their bytes, and may use it for the next task."""
-
-
-class Fetcher(Protocol):
-    """The part of FileClient (sdfs/client/file_client.py) that the cache uses."""
-
-    async def fetch(self, blocks: Sequence[Block], sink: Sink, *, what: str, timeout_s: float) -> None:
-        """Give the bytes of `blocks`, each verified, to `sink`. It retries by itself, over
-        elections and lost nodes."""
-        ...
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -99,7 +90,7 @@ class Pin:
 class Cache:
     """Call `await open()` first. Call all methods from the event loop."""
 
-    def __init__(self, disk: Disk, files: Fetcher, *, bytes_max: int = BYTES_MAX) -> None:
+    def __init__(self, disk: Disk, files: FileClient, *, bytes_max: int = BYTES_MAX) -> None:
         self._disk, self._files, self._bytes_max = disk, files, bytes_max
         self._entries: dict[str, _Entry] = {}  # least recently used first
         self._free_numbers: list[int] = []

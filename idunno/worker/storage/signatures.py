@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -18,10 +18,7 @@ from idunno.base.errors import Conflict, DeadlineExceeded, DecodeError, NoQuorum
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models import signature as signatures
 from idunno.models.signature import Signature
-from idunno.sdfs.client.download import Sink
-from idunno.sdfs.client.file_client import appending_to, source_of
-from idunno.sdfs.client.upload import Source
-from idunno.sdfs.core.api import FileInfo, PutResponse
+from idunno.sdfs.client.file_client import FileClient, appending_to, source_of
 
 STORE_S: Final = 300.0
 """To read or write a signature: long enough to wait out elections and restarts of nodes."""
@@ -31,20 +28,10 @@ WRITES_MAX: Final = 5
 model is being redeployed repeatedly."""
 
 
-class Store(Protocol):
-    """The part of FileClient (sdfs/client/file_client.py) that holds signatures."""
-
-    async def put(
-        self, source: Source, name: str, *, size: int | None, if_version: int | None, timeout_s: float, system: bool
-    ) -> PutResponse: ...
-
-    async def get(self, name: str, sink: Sink, *, timeout_s: float) -> FileInfo: ...
-
-
 class StoredSignature:
     """The signature of one version of a model, in the store."""
 
-    def __init__(self, store: Store, model: str, version: int, files: Sequence[ModelFile]) -> None:
+    def __init__(self, store: FileClient, model: str, version: int, files: Sequence[ModelFile]) -> None:
         self._store, self._name = store, signatures.signature_name(model, version)
         self._files = digest(files)
         self._version = 0  # of the file in SDFS; 0: there is none

@@ -8,7 +8,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DiskFailed, Exhausted
@@ -16,20 +16,12 @@ from idunno.base.os_errors import reason
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE, megabytes
 from idunno.sdfs.client.download import Sink
-from idunno.sdfs.client.file_client import appending_to, source_of
-from idunno.sdfs.core.api import DeleteResponse
-from idunno.worker.storage.cache import Fetcher
-from idunno.worker.storage.signatures import STORE_S, Store
+from idunno.sdfs.client.file_client import FileClient, appending_to, source_of
+from idunno.worker.storage.signatures import STORE_S
 
 TRANSFER_S: Final = 3_600.0
 
 T = TypeVar("T")
-
-
-class Files(Store, Fetcher, Protocol):
-    """The part of FileClient (sdfs/client/file_client.py) that is used here."""
-
-    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteResponse: ...
 
 
 async def on_disk(work: Callable[[], T]) -> T:
@@ -40,30 +32,30 @@ async def on_disk(work: Callable[[], T]) -> T:
         raise DiskFailed(f"disk error on the worker: {reason(error)}") from error
 
 
-async def read(files: Files, name: str) -> tuple[bytes, int]:
+async def read(files: FileClient, name: str) -> tuple[bytes, int]:
     """The content and the version of a small file. Raises NotFound."""
     content = bytearray()
     version = (await files.get(name, appending_to(content), timeout_s=STORE_S)).version
     return bytes(content), version
 
 
-async def write(files: Files, name: str, content: bytes, *, if_version: int | None = None) -> int:
+async def write(files: FileClient, name: str, content: bytes, *, if_version: int | None = None) -> int:
     """Returns the new version. Raises Conflict."""
     source, size = source_of(content), len(content)
     return (await files.put(source, name, size=size, if_version=if_version, timeout_s=STORE_S, system=True)).version
 
 
-async def fetch(files: Files, file: ModelFile, path: str) -> None:
+async def fetch(files: FileClient, file: ModelFile, path: str) -> None:
     async with _sink(path, file.size) as sink:
         await files.fetch(file.blocks, sink, what=file.path, timeout_s=TRANSFER_S)
 
 
-async def get(files: Files, name: str, size: int, path: str) -> None:
+async def get(files: FileClient, name: str, size: int, path: str) -> None:
     async with _sink(path, size) as sink:
         await files.get(name, sink, timeout_s=TRANSFER_S)
 
 
-async def put(files: Files, path: str, name: str) -> int:
+async def put(files: FileClient, path: str, name: str) -> int:
     """Returns the new version."""
     with await on_disk(lambda: open(path, "rb")) as file:
 

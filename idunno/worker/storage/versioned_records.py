@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Corrupt, NotFound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.storage import stored_files
 
 
@@ -22,7 +23,7 @@ R = TypeVar("R", bound=Versioned)
 class VersionedRecords:
     """All methods raise IdunnoError."""
 
-    def __init__(self, files: stored_files.Files, machine: ClusterStateMachine) -> None:
+    def __init__(self, files: FileClient, machine: ClusterStateMachine) -> None:
         self._files, self._machine = files, machine
         self._cached: dict[str, Versioned] = {}
 

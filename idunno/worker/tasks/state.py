@@ -19,16 +19,14 @@ from idunno.scheduler.core.common.messages import (
     Lease,
 )
 from idunno.scheduler.core.dispatch.queues import PLAN
-from idunno.sdfs.client.file_client import Uploaded
-from idunno.sdfs.client.upload import Source
+from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Method
 from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.datasets.inspector import Directors
 from idunno.worker.datasets.run import Runs
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.storage.cache import Cache, Fetcher
+from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.scratch import Scratch
-from idunno.worker.storage.signatures import Store
 from idunno.worker.tasks.slots import Slots
 
 TRANSITIONS: Final[dict[str, dict[str, str]]] = {
@@ -48,16 +46,6 @@ Report: TypeAlias = tuple[Method[Any, Any], msgspec.Struct, bytes]
 """The call that tells the scheduler of a result: its method, request and body."""
 
 
-class Files(Fetcher, Store, Protocol):
-    """The part of FileClient (sdfs/client/file_client.py) that tasks use."""
-
-    async def upload(
-        self, source: Source, name: str, *, size: int | None, timeout_s: float, system: bool, put: str
-    ) -> Uploaded:
-        """Store blocks under an open put, and leave it open."""
-        ...
-
-
 class CallWithRetries(Protocol):
     async def __call__(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A: ...
 
@@ -68,7 +56,7 @@ class TaskContext(msgspec.Struct, frozen=True, kw_only=True):
     me: NodeId
     boot: int
     cache: Cache
-    files: Files
+    files: FileClient
     disk: Disk
     slots: Slots
     stores: asyncio.Semaphore  # limits concurrent uploads of outputs, because each takes memory

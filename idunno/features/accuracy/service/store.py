@@ -23,9 +23,9 @@ from idunno.coordinator.state_machine.schema.names import ACCURACY, tracking_nam
 from idunno.features.accuracy.core import sheets
 from idunno.features.accuracy.core.sheets import JOBS, REQUESTS, Errors, SheetSums, State, Sums, time_of
 from idunno.features.accuracy.core.subjects import find_application
+from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.block_id import Offload
 from idunno.worker.storage import stored_files
-from idunno.worker.storage.stored_files import Files
 
 READ_S: Final = 10.0
 ATTEMPTS: Final = 20
@@ -43,7 +43,7 @@ def folder(model: str, state: State, kind: str) -> str:
 class Store:
     """All coroutines raise IdunnoError."""
 
-    def __init__(self, log: Log, files: Files, offload: Offload, rng: random.Random) -> None:
+    def __init__(self, log: Log, files: FileClient, offload: Offload, rng: random.Random) -> None:
         self._log, self._files, self._offload, self._rng = log, files, offload, rng
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._sums: dict[str, dict[str, tuple[int, list[Sums]]]] = {}  # by folder and name, with the version

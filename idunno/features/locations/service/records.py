@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine.schema.names import SYSTEM
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.locations.api import Location
 from idunno.sdfs.client.file_calls import REQUEST_S
-from idunno.worker.storage.stored_files import Files
+from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
 
 FILE: Final = f"{SYSTEM}locations.json"
@@ -60,7 +60,7 @@ class _Table(Versioned, frozen=True, kw_only=True):
 class LocationRecords:
     """All methods raise IdunnoError."""
 
-    def __init__(self, files: Files, cluster: Log) -> None:
+    def __init__(self, files: FileClient, cluster: Log) -> None:
         self._cluster = cluster
         self._records = VersionedRecords(files, cluster.machine)
 

@@ -12,7 +12,7 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,10 +20,10 @@ from idunno.base.errors import Conflict, IdunnoError
 from idunno.coordinator.owners import transfer_files
 from idunno.coordinator.read_rounds import TRANSIENT_ERRORS
 from idunno.coordinator.state_machine.schema.commands import ExpireJob
+from idunno.features.datasets.service import DatasetService
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.records import Outcome, Schedule, ScheduleRecords
 from idunno.jobs.datasets.manifest import is_output_name
-from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.urls import SDFS
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Actor, Role
@@ -39,20 +39,10 @@ JOB_FILES_MAX: Final = 1_000
 """Removed with a job. Any others are removed later, as orphans."""
 
 
-class Datasets(Protocol):
-    async def check(self, actor: Actor, spec: DatasetSpec) -> DatasetSpec:
-        """The spec with canonical URLs. Raises IdunnoError unless `actor` may run it."""
-        ...
-
-    async def start(self, actor: Actor, job: str, spec: DatasetSpec, *, schedule: str = "", timeout_s: float) -> None:
-        """Checks again. Idempotent by `job`. Raises Conflict if another run writes the folder."""
-        ...
-
-
 class Launcher:
     """Starts the runs of schedules, and records their outcomes. All methods raise IdunnoError."""
 
-    def __init__(self, node: NodeContext, records: ScheduleRecords, datasets: Datasets) -> None:
+    def __init__(self, node: NodeContext, records: ScheduleRecords, datasets: DatasetService) -> None:
         self._actor = Actor(node.id, Role.NODE)
         self._node = node
         self._records = records

@@ -16,7 +16,7 @@ from idunno.base.errors import NotFound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import SCHEDULES, schedule_name
 from idunno.features.schedules.api import ScheduleSpec
-from idunno.worker.storage.stored_files import Files
+from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
 
 VERSIONS_KEPT: Final = 16
@@ -70,7 +70,7 @@ R = TypeVar("R", Settings, Runs)
 class ScheduleRecords:
     """All methods raise IdunnoError. What they return is at least as new as the state machine."""
 
-    def __init__(self, files: Files, machine: ClusterStateMachine) -> None:
+    def __init__(self, files: FileClient, machine: ClusterStateMachine) -> None:
         self._files = files
         self._machine = machine
         self._records = VersionedRecords(files, machine)

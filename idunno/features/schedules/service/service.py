@@ -19,11 +19,12 @@ from idunno.coordinator.state_machine.ownership import code_owners
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema.team_commands import SCHEDULE, Transfer
 from idunno.features.audit.service import record_change
+from idunno.features.datasets.service import DatasetService
 from idunno.features.schedules import api
 from idunno.features.schedules.api import AddSchedule, ByName, RunSchedule, ScheduleInfo, ScheduleList, ScheduleSpec
 from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.schedules.service import views
-from idunno.features.schedules.service.launcher import Datasets, Launcher
+from idunno.features.schedules.service.launcher import Launcher
 from idunno.features.schedules.service.records import Schedule, ScheduleRecords, Settings
 from idunno.features.schedules.service.watcher import Watcher
 from idunno.node.system.context import NodeContext
@@ -40,7 +41,7 @@ SPEC_BYTES_MAX: Final = JOB_BYTES_MAX // 4
 class ScheduleService:
     """Serves the RPCs on schedules."""
 
-    def __init__(self, node: NodeContext, *, datasets: Datasets) -> None:
+    def __init__(self, node: NodeContext, *, datasets: DatasetService) -> None:
         self._node = node
         self._datasets = datasets
         self._records = ScheduleRecords(node.files, node.machine)

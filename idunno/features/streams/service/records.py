@@ -17,7 +17,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import SYSTEM
 from idunno.features.streams.api import StreamSpec
-from idunno.worker.storage.stored_files import Files
+from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
 
 FOLDER: Final = f"{SYSTEM}streams/"
@@ -58,7 +58,7 @@ class Stream(msgspec.Struct, frozen=True):
 class Records:
     """All methods raise IdunnoError."""
 
-    def __init__(self, files: Files, machine: ClusterStateMachine) -> None:
+    def __init__(self, files: FileClient, machine: ClusterStateMachine) -> None:
         self._files, self._machine = files, machine
         self._records = VersionedRecords(files, machine)
         self.last: list[Stream] = []

@@ -26,11 +26,12 @@ from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.api.calls import FileVersion
 from idunno.scheduler.state.unconfined import runs_code
+from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.sdfs.core.training_names import made_folder
 from idunno.worker.environments.environments import Environments, Progress
 from idunno.worker.storage import stored_files
-from idunno.worker.storage.stored_files import Files, on_disk
+from idunno.worker.storage.stored_files import on_disk
 
 BELOW_MODELS: Final = 5
 """Nice levels. On a core that it shares with one busy model, a training then gets a quarter."""
@@ -43,7 +44,7 @@ class Attempts:
         self,
         sandboxes: Sandboxes,
         environments: Environments,
-        files: Files,
+        files: FileClient,
         machine: ClusterStateMachine,
         *,
         cores: int,

@@ -18,9 +18,9 @@ from idunno.features.training.api import CONVERSION, ENDED, Printed
 from idunno.models import model_toml
 from idunno.models.parts import Parts
 from idunno.scheduler.api.calls import FileVersion
+from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.training_names import given_folder, printed_name, record_name, records_folder
 from idunno.worker.storage import stored_files
-from idunno.worker.storage.stored_files import Files
 from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
 
 log = logging.getLogger("idunno.worker")
@@ -63,7 +63,7 @@ class Training(Versioned, frozen=True, kw_only=True):
 class Records:
     """All methods raise IdunnoError."""
 
-    def __init__(self, files: Files, machine: ClusterStateMachine) -> None:
+    def __init__(self, files: FileClient, machine: ClusterStateMachine) -> None:
         self._files, self._machine = files, machine
         self._records = VersionedRecords(files, machine)
 

@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -20,7 +20,6 @@ from idunno.base import tasks
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
-from idunno.coordinator.ports import Cluster, Coordination
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.features.training.service import turns
 from idunno.features.training.service.attempt import Attempts
@@ -42,10 +41,6 @@ CALL_S: Final = 60.0
 POLL_S: Final = 10.0
 FINAL: Final = (ModelFailed, InvalidArgument, PermissionDenied, NotFound)
 """The errors that no other attempt would fix."""
-
-
-class Coordinator(Cluster, Coordination, Protocol):
-    """What a trainer needs of the coordinator."""
 
 
 class Trainer:
