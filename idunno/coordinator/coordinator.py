@@ -31,6 +31,7 @@ from idunno.base.errors import (
     Unconfirmed,
 )
 from idunno.base.ids import Index, NodeId, Term
+from idunno.base.tasks import is_set_within
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.messages import PROPOSE, READ_INDEX, Propose, Proposed, ReadIndex, ReadIndexResponse
 from idunno.coordinator.ports import is_forwarded
@@ -82,7 +83,7 @@ class Coordinator:
     ) -> None:
         self.driver, self.machine, self.me, self.now_ms = driver, machine, me, now_ms
         self._peers, self._space_problem = peers, space_problem
-        self._waiters: set[asyncio.Future[None]] = set()
+        self._leader_changed = asyncio.Event()
         # Calls to a leader that are in progress; each ends when another node leads.
         self._leader_calls: dict[asyncio.Timeout, NodeId] = {}
         self._rounds = ReadRounds(self._read_index)
@@ -249,7 +250,7 @@ class Coordinator:
 
         async def pause(seconds: float) -> None:
             if self.driver.leader == leader:  # otherwise call the new one at once, or wait for it
-                await self._wait_for_change(seconds)
+                await is_set_within(self._leader_changed, seconds)
 
         attempts = Attempts(what, lambda: end_s - _now_s(), changes=changes, pause=pause, pause_max_s=PAUSE_MAX_S)
         async for rest_s in attempts:
@@ -258,7 +259,7 @@ class Coordinator:
                 if leader == self.me:
                     return await here(rest_s)
                 if leader is None:
-                    await self._wait_for_change(rest_s)
+                    await is_set_within(self._leader_changed, rest_s)
                 elif again:
                     return await self._while_led_by(leader, there(leader, rest_s))
                 else:
@@ -291,29 +292,14 @@ class Coordinator:
             self._leader_calls.pop(limit, None)
 
     def _on_leader_change(self, leader: NodeId | None, term: Term) -> None:
-        waiters, self._waiters = self._waiters, set()
-        for waiter in waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+        self._leader_changed.set()
+        self._leader_changed = asyncio.Event()
         # Use the present leader, not the argument: the leader may have changed again since, back to
         # a node that is being called by now.
         present = self.driver.leader
         for limit in [limit for limit, sent in self._leader_calls.items() if present not in (sent, None)]:
             del self._leader_calls[limit]  # a timeout can end only once
             limit.reschedule(_now_s())
-
-    def _next_change(self) -> asyncio.Future[None]:
-        change: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.add(change)
-        return change
-
-    async def _wait_for_change(self, timeout_s: float) -> None:
-        """Wait until the leader or the term changes, at most `timeout_s`."""
-        change = self._next_change()
-        try:
-            await asyncio.wait({change}, timeout=max(0.0, timeout_s))
-        finally:
-            self._waiters.discard(change)
 
 
 def _now_s() -> float:

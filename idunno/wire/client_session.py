@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Final, Generic
 
@@ -39,6 +39,9 @@ NOTIFY_BYTES_MAX: Final = 4 * 1024 * 1024
 would be stale anyway."""
 NAME_MAX: Final = 80  # characters of the other side's name that messages show
 _REQUESTS: Final = 2**32
+
+Connect = Callable[[float], Awaitable[tuple["Connection", float]]]
+"""Gets a timeout. Returns a connection, and what is left of the time."""
 
 
 class _Pending:
@@ -93,7 +96,7 @@ class Connection:
         self._last = 0  # the newest request number
         self._greeted = False
         self.body_bytes_max = BODY_BYTES_ASSUMED  # until the other side greets
-        self._ready: asyncio.Future[None] | None = None
+        self._ready = asyncio.Event()  # set when it is greeted or closed
         self._why: IdunnoError | None = None  # why it was closed
 
     # -- calls.Caller ------------------------------------------------------------------------------
@@ -111,7 +114,7 @@ class Connection:
         return self.read_response(method, frame), bytes(frame.body)
 
     def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
-        return ClientStream(self, method, request, timeout_s, actor)
+        return ClientStream(self._connected, method, request, timeout_s, actor)
 
     def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         link = self._link
@@ -136,9 +139,7 @@ class Connection:
 
     async def ready(self) -> None:
         """Wait until the other side has admitted us. Raises the reason if it did not."""
-        if not self._greeted and not self.closed:
-            self._ready = self.loop.create_future()
-            await self._ready
+        await self._ready.wait()
         if self.closed:
             if isinstance(self._why, ConnectionLost):
                 # No call was sent yet. TLS gives no reason when the other side does not accept our
@@ -191,8 +192,7 @@ class Connection:
         self._pending.clear()
         for call in pending:
             call.failed(ConnectionLost(f"{self.label}: {self._why}"))
-        if self._ready is not None and not self._ready.done():
-            self._ready.set_result(None)
+        self._ready.set()
         for callback in self.on_lost:
             callback()
 
@@ -274,6 +274,9 @@ class Connection:
         finally:
             self.abandon(pending)
 
+    async def _connected(self, timeout_s: float) -> tuple[Connection, float]:
+        return self, timeout_s
+
     def _expire(self, pending: _Pending) -> None:
         self.abandon(pending)
         pending.failed(DeadlineExceeded(f"{pending.what}: timed out waiting for {self.label}"))
@@ -291,8 +294,7 @@ class Connection:
             self.label = f"{greeting.name[:NAME_MAX]} at {self.label}"
         self.body_bytes_max = greeting.takes_bytes()
         self._greeted = True
-        if self._ready is not None and not self._ready.done():
-            self._ready.set_result(None)
+        self._ready.set()
 
     def _stream_frame(self, frame: Frame) -> None:
         pending = self._pending.get(frame.request)
@@ -303,28 +305,28 @@ class Connection:
 
 
 class ClientStream(_Pending, Generic[A]):
-    """calls.Stream over a connection. The deadline counts from `async with`."""
+    """calls.Stream over a connection. `async with` connects, and starts its timeout."""
 
     is_stream = True
+    _connection: Connection
 
     def __init__(
-        self, connection: Connection, method: Method[Q, A], request: Q, timeout_s: float, actor: Actor | None
+        self, connect: Connect, method: Method[Q, A], request: Q, timeout_s: float, actor: Actor | None
     ) -> None:
         super().__init__(method.name, 0.0)  # the deadline is set when the stream is entered
-        self._connection, self._method, self._request = connection, method, request
+        self._connect, self._method, self._request = connect, method, request
         self._timeout_s, self._actor = timeout_s, actor
-        self._inbox = Inbox(lambda size: connection.send(self, Kind.CREDIT, encode(size)))
+        self._inbox = Inbox(lambda size: self._connection.send(self, Kind.CREDIT, encode(size)))
         self._outbox = Outbox()
         self._ended = False
         self._respond: Frame | None = None
         self._error: IdunnoError | None = None
-        self._over: asyncio.Future[None] | None = None  # done when the response or an error is there
+        self._over = asyncio.Event()  # set when the response or an error is there
 
     async def __aenter__(self) -> Stream[A]:
-        loop = self._connection.loop
-        assert self._over is None, "a stream is entered once"
-        self._over = loop.create_future()
-        self.deadline = loop.time() + self._timeout_s
+        assert not self.deadline, "a stream is entered once"
+        self._connection, left_s = await self._connect(self._timeout_s)
+        self.deadline = self._connection.loop.time() + left_s
         await self._connection.begin(self, self._request, b"", self._actor)
         return self
 
@@ -359,8 +361,8 @@ class ClientStream(_Pending, Generic[A]):
 
     async def response(self) -> A:
         self._inbox.drop()
-        assert self._over is not None, "answer() outside `async with`"
-        await asyncio.shield(self._over)
+        assert self.deadline, "response() outside `async with`"
+        await self._over.wait()
         if self._error is not None:
             raise self._error
         assert self._respond is not None
@@ -389,5 +391,4 @@ class ClientStream(_Pending, Generic[A]):
 
     def _finish(self, error: IdunnoError | None) -> None:
         self._outbox.close(error)
-        if self._over is not None and not self._over.done():
-            self._over.set_result(None)
+        self._over.set()

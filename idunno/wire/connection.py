@@ -104,9 +104,9 @@ class Wire(asyncio.BufferedProtocol):
         self._out_bytes = 0
         self._flush_due = False
         self._abort: asyncio.TimerHandle | None = None
-        self._waiters: list[asyncio.Future[None]] = []
+        self._changed = asyncio.Event()  # set when it resumes or closes
         self._loop = asyncio.get_running_loop()
-        self._gone: asyncio.Future[None] = self._loop.create_future()
+        self._gone = asyncio.Event()
 
     # -- what asyncio calls ------------------------------------------------------------------------
 
@@ -142,7 +142,7 @@ class Wire(asyncio.BufferedProtocol):
         self.paused = False
         if self._hold_reading and self._transport is not None and not self._closed:
             self._transport.resume_reading()
-        self._wake()
+        self._changed.set()
 
     def eof_received(self) -> bool:
         return False  # half-open connections are of no use here: close
@@ -150,8 +150,7 @@ class Wire(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._abort is not None:
             self._abort.cancel()
-        if not self._gone.done():
-            self._gone.set_result(None)
+        self._gone.set()
         self._out.clear()
         self._out_bytes = 0
         # The session and this object refer to each other, so only a full garbage collection frees
@@ -200,12 +199,8 @@ class Wire(asyncio.BufferedProtocol):
 
     async def writable(self) -> None:
         while self.paused and not self._closed:
-            waiter: asyncio.Future[None] = self._loop.create_future()
-            self._waiters.append(waiter)
-            try:
-                await waiter
-            finally:
-                self._waiters.remove(waiter)
+            self._changed.clear()
+            await self._changed.wait()
         if self._closed:
             raise ConnectionLost("connection lost before this could be sent")
 
@@ -220,7 +215,7 @@ class Wire(asyncio.BufferedProtocol):
         self.flush()
         if self._transport is not None and not self._closed:
             self._part(self._transport)
-            if not self._gone.done():
+            if not self._gone.is_set():
                 self._abort = self._loop.call_later(CLOSE_S, self._transport.abort)
         self._end(error or ConnectionLost("connection closed"))
 
@@ -231,7 +226,7 @@ class Wire(asyncio.BufferedProtocol):
         self._end(ConnectionLost("connection closed"))
 
     async def gone(self) -> None:
-        await asyncio.shield(self._gone)
+        await self._gone.wait()
 
     # ----------------------------------------------------------------------------------------------
 
@@ -251,13 +246,8 @@ class Wire(asyncio.BufferedProtocol):
         if self._closed:
             return
         self._closed = True
-        self._wake()
+        self._changed.set()
         self._session.lost(error)
-
-    def _wake(self) -> None:
-        for waiter in self._waiters:
-            if not waiter.done():
-                waiter.set_result(None)
 
 
 def _prepare_socket(transport: asyncio.BaseTransport) -> None:

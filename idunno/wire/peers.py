@@ -19,8 +19,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from ssl import SSLContext
-from types import TracebackType
-from typing import Final, Generic
+from typing import Final
 
 import msgspec
 
@@ -28,8 +27,8 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, Unauthenticated, Unavailable
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.wire.calls import A, Actor, Caller, Empty, Item, Lane, Method, Q, Stream
-from idunno.wire.client_session import Connection
+from idunno.wire.calls import A, Actor, Caller, Empty, Lane, Method, Q, Stream
+from idunno.wire.client_session import ClientStream, Connection
 from idunno.wire.rpc import connect_tcp
 
 log = logging.getLogger("idunno.wire")
@@ -293,7 +292,7 @@ class _PeerCaller:
         return await connection.call_with_body(method, request, timeout_s=left_s, body=body, actor=actor)
 
     def open(self, method: Method[Q, A], request: Q, *, timeout_s: float, actor: Actor | None = None) -> Stream[A]:
-        return _PeerStream(self, method, request, timeout_s, actor)
+        return ClientStream(self.connected, method, request, timeout_s, actor)
 
     def notify(self, method: Method[Q, Empty], request: Q | msgspec.Raw, body: Buffer = b"") -> bool:
         try:
@@ -314,45 +313,3 @@ class _PeerCaller:
         begun = loop.time()
         connection = await line.ready(timeout_s)
         return connection, timeout_s - (loop.time() - begun)
-
-
-class _PeerStream(Generic[A]):
-    """A stream whose connection is made when it is entered."""
-
-    def __init__(
-        self, caller: _PeerCaller, method: Method[Q, A], request: Q, timeout_s: float, actor: Actor | None
-    ) -> None:
-        async def make() -> Stream[A]:
-            connection, left_s = await caller.connected(timeout_s)
-            return connection.open(method, request, timeout_s=left_s, actor=actor)
-
-        self._make = make
-        self._stream: Stream[A] | None = None
-
-    async def __aenter__(self) -> Stream[A]:
-        stream = await self._make()
-        self._stream = stream
-        await stream.__aenter__()
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._inner.__aexit__(kind, error, trace)
-
-    async def send(self, body: Buffer = b"", note: bytes = b"") -> None:
-        await self._inner.send(body, note)
-
-    async def end(self) -> None:
-        await self._inner.end()
-
-    async def receive(self) -> Item | None:
-        return await self._inner.receive()
-
-    async def response(self) -> A:
-        return await self._inner.response()
-
-    @property
-    def _inner(self) -> Stream[A]:
-        assert self._stream is not None, "a stream is used inside `async with`"
-        return self._stream

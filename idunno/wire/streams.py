@@ -140,7 +140,7 @@ class Outbox:
         self._credit = STREAM_CREDIT_BYTES
         self._closed = False
         self._error: IdunnoError | None = None
-        self._waiters: list[asyncio.Future[None]] = []
+        self._changed = asyncio.Event()  # set when credit comes, or it closes
 
     async def reserve(self, size: int) -> bool:
         """Wait for credit and take it. False: the reader wants no more items. Raises the error
@@ -153,28 +153,19 @@ class Outbox:
             if self._credit >= size:
                 self._credit -= size
                 return True
-            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiters.append(waiter)
-            try:
-                await waiter
-            finally:
-                self._waiters.remove(waiter)
+            self._changed.clear()
+            await self._changed.wait()
 
     def grant(self, size: int) -> None:
         """The reader gave credit back. Raises DecodeError if it gives back more than was taken."""
         if size < 0 or self._credit + size > STREAM_CREDIT_BYTES:
             raise DecodeError(f"credit of {size} bytes for a stream that lacks {STREAM_CREDIT_BYTES - self._credit}")
         self._credit += size
-        self._wake()
+        self._changed.set()
 
     def close(self, error: IdunnoError | None) -> None:
         """No more items are to be sent. Senders get `error`. With None their items are dropped
         quietly."""
         if not self._closed:
             self._closed, self._error = True, error
-            self._wake()
-
-    def _wake(self) -> None:
-        for waiter in self._waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+            self._changed.set()

@@ -118,7 +118,7 @@ async def test_a_proposer_waits_for_a_leader_to_be_known() -> None:
     world = cluster(leader=None)
     node = world.nodes[N2].coordinator
     asked = asyncio.create_task(node.propose(small(), actor=ALICE, timeout_s=5))
-    await until(lambda: bool(node._waiters))
+    await until(lambda: bool(node._leader_changed._waiters))
     assert not asked.done()
     world.lead(N3)
     assert (await asked)[0].version == 1
