@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
-from idunno.base.errors import NotLeader
 from idunno.base.ids import NodeId, Term
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import Command
-from idunno.wire.calls import A, Actor, Call, Method, Q, left_s
+from idunno.wire.calls import A, Actor, Call, Method, Q
 
 
 class Leadership(Protocol):
@@ -62,15 +61,3 @@ class Cluster(Log, Protocol):
 
 def is_forwarded(call: Call[Any]) -> bool:
     return call.peer.node is not None and not call.peer.local
-
-
-async def at_leader(
-    cluster: Cluster, leads: bool, method: Method[Q, A], call: Call[Q], here: Callable[[float], Awaitable[A]]
-) -> A:
-    """Run `here(timeout_s)` at the leader, on behalf of the same actor. Use this only for calls
-    that may be sent twice. Raises NotLeader."""
-    if is_forwarded(call):
-        if not leads:
-            raise NotLeader("this node is not the scheduler; the node that asked will find the right one")
-        return await here(left_s(call))
-    return await cluster.ask_leader(method, call.request, here, timeout_s=left_s(call), actor=call.actor, again=True)

@@ -68,11 +68,11 @@ class SchedulerService:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._calls = (
             WorkerCalls(cluster, self.leading),
-            ModelCalls(cluster, me, self._config, self._waiters, self.leading),
+            ModelCalls(cluster, self._config, self._waiters, self.leading),
             ApplicationCalls(cluster),
             JobCalls(cluster, self._config, self._waiters, self.leading, self._machine_ms, converter),
             RetentionCalls(cluster, self._machine_ms),
-            StatsCalls(cluster, self._window, self._clock_ms, self.leading),
+            StatsCalls(cluster, self._config, self._waiters, self.leading, self._window, self._clock_ms),
         )
         for calls in self._calls:
             calls.register(registrar)

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, InvalidArgument, NotLeader, PermissionDenied
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.base.ids import application_named, begun_by
-from idunno.coordinator.ports import Cluster, at_leader
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import SINCE, CancelJob, ForgetJob, SubmitJob, SubmitRequest
@@ -45,11 +45,9 @@ from idunno.scheduler.api.calls import (
     TaskCounts,
 )
 from idunno.scheduler.api.durable import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest
-from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.handlers.base import Handlers
 from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.handlers.models import check_batch_size
-from idunno.scheduler.leader.leader import SchedulerLeader
-from idunno.scheduler.leader.long_polls import Waiters
 from idunno.scheduler.state.views import Work, job_info
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
 
@@ -84,18 +82,12 @@ def _truncated(row: JobInfo) -> JobInfo:
     return msgspec.structs.replace(row, reason=reason[:REASON_BYTES_MAX].decode(errors="ignore") + " ...")
 
 
-class JobCalls:
-    def __init__(
-        self,
-        cluster: Cluster,
-        config: SchedulerConfig,
-        waiters: Waiters,
-        leading: Callable[[], SchedulerLeader | None],
-        machine_ms: Callable[[], int],
-        converter: ResultConverter | None,
-    ) -> None:
-        self._cluster, self._config, self._waiters = cluster, config, waiters
-        self._leading, self._machine_ms, self._converter = leading, machine_ms, converter
+@dataclass
+class JobCalls(Handlers):
+    """The handlers for jobs."""
+
+    _machine_ms: Callable[[], int]
+    _converter: ResultConverter | None
 
     def register(self, registrar: Registrar) -> None:
         registrar.register(SUBMIT, self.submit)
@@ -103,7 +95,7 @@ class JobCalls:
         registrar.register(SUBMIT_REQUEST, self.submit_request)
         registrar.register(SUBMIT_REQUEST_WITH_OPTIONS, self.submit_request)
         registrar.register(GET_PIPELINE, self.pipeline)
-        registrar.register(GET_JOB, self.get)
+        self._register_at_leader(registrar, GET_JOB, self.get)
         registrar.register(JOBS, self.jobs)
         registrar.register(CANCEL, self.cancel)
         registrar.register(FORGET, self.forget)
@@ -163,15 +155,8 @@ class JobCalls:
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)
 
-    async def get(self, call: Call[GetJob]) -> JobInfo:
+    async def get(self, call: Call[GetJob], timeout_s: float) -> JobInfo:
         request, actor = call.request, call.actor
-
-        async def here(timeout_s: float) -> JobInfo:
-            return await self._get(request, actor, timeout_s)
-
-        return await at_leader(self._cluster, self._leading() is not None, GET_JOB, call, here)
-
-    async def _get(self, request: GetJob, actor: Actor, timeout_s: float) -> JobInfo:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + min(request.wait_s, self._config.poll_max_s, timeout_s)
         machine = await self._cluster.read(timeout_s)
@@ -194,7 +179,7 @@ class JobCalls:
         if request.all and actor.role is Role.USER:
             raise PermissionDenied(f"{actor.name} may see only the jobs of {actor.name}; ask an admin for all")
 
-        async def here(timeout_s: float) -> Jobs:
+        async def here(call: Call[ListJobs], timeout_s: float) -> Jobs:
             machine = await self._cluster.read(timeout_s)
             newest = machine.ledger.listed(JOBS_SHOWN + 1, None if request.all else actor.name)
             shown, rows = newest[-JOBS_SHOWN:], list[JobInfo]()
@@ -209,7 +194,7 @@ class JobCalls:
                 rows += [_truncated(job_info(machine, record, work, now_ms)) for record in theirs]
             return Jobs(rows, more=len(newest) > JOBS_SHOWN)
 
-        return await at_leader(self._cluster, self._leading() is not None, JOBS, call, here)
+        return await self._at_leader(JOBS, here, call)
 
     async def cancel(self, call: Call[JobRequest]) -> JobInfo:
         request = call.request
@@ -260,12 +245,6 @@ class JobCalls:
         leading = self._leading()
         work = Work(machine, leading.dispatch) if leading is not None else None
         return job_info(machine, record, work, self._machine_ms())
-
-    def _require_leader(self) -> SchedulerLeader:
-        leading = self._leading()
-        if leading is None:
-            raise NotLeader("this node is not the scheduler")
-        return leading
 
 
 def _kept_version(machine: ClusterStateMachine, job: JobRecord, model: str, version: int) -> int:

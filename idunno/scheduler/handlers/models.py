@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -22,7 +22,6 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import NodeId, check_label
 from idunno.base.times import iso_time
-from idunno.coordinator.ports import Cluster, at_leader
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.permissions import check_gpu
@@ -67,12 +66,10 @@ from idunno.scheduler.api.calls import (
     Versions,
 )
 from idunno.scheduler.api.canary import encode_rule
-from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX
 from idunno.scheduler.core.placement import holders
-from idunno.scheduler.leader.leader import SchedulerLeader
-from idunno.scheduler.leader.long_polls import Waiters
+from idunno.scheduler.handlers.base import Handlers
 from idunno.scheduler.state.kinds import check_kind
 from idunno.scheduler.state.views import awaited_info, model_info, versions_that_can_serve
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
@@ -102,16 +99,8 @@ def check_batch_size(batch_size: int) -> int:
     return batch_size
 
 
-class ModelCalls:
-    def __init__(
-        self,
-        cluster: Cluster,
-        me: NodeId,
-        config: SchedulerConfig,
-        waiters: Waiters,
-        leading: Callable[[], SchedulerLeader | None],
-    ) -> None:
-        self._cluster, self._me, self._config, self._waiters, self._leading = cluster, me, config, waiters, leading
+class ModelCalls(Handlers):
+    """The handlers for models."""
 
     def register(self, registrar: Registrar) -> None:
         registrar.register(DEPLOY, self.deploy)
@@ -121,21 +110,17 @@ class ModelCalls:
         registrar.register(MODELS, self.models)
         registrar.register(UNDEPLOY, self.undeploy)
         registrar.register(ROLLBACK, self.rollback)
-        registrar.register(LOAD, self.load)
+        self._register_at_leader(registrar, LOAD, self.load)
         registrar.register(VERSIONS, self.versions)
         registrar.register(BATCH_SIZE, self.batch_size)
 
     async def deploy(self, call: Call[DeployModel]) -> ModelInfo:
         _check_deploy(call.request)
-        actor = call.actor
-
-        async def here(timeout_s: float) -> ModelInfo:
-            return await self._deploy(call.request, actor, timeout_s)
-
         method = DEPLOY_GUARDED if call.request.is_guarded else DEPLOY
-        return await at_leader(self._cluster, self._leading() is not None, method, call, here)
+        return await self._at_leader(method, self._deploy, call)
 
-    async def _deploy(self, request: DeployModel, actor: Actor, timeout_s: float) -> ModelInfo:
+    async def _deploy(self, call: Call[DeployModel], timeout_s: float) -> ModelInfo:
+        request, actor = call.request, call.actor
         if self._leading() is None:
             raise NotLeader("this node is not the scheduler yet")
         check_kind(request.runtime)
@@ -226,9 +211,7 @@ class ModelCalls:
 
     def _first_workers(self, version: ModelRecord | Deploy, deployer: str) -> tuple[NodeId, ...]:
         """Raises NotLeader."""
-        leading = self._leading()
-        if leading is None:
-            raise NotLeader("this node is not the scheduler")
+        leading = self._require_leader()
         nodes = [node for node in leading.holders.candidates(version, deployer) if node not in leading.dispatch.paused]
         wanted = holders.workers_wanted(version.workers_wanted, version.workers_min, version.workers_max, len(nodes))
         records = self._cluster.machine.registry.all_versions()
@@ -240,7 +223,7 @@ class ModelCalls:
         if not 0 <= request.to < 1 << 63:
             raise InvalidArgument(f"there is no version {request.to}: versions start at 1")
 
-        async def here(timeout_s: float) -> ModelInfo:
+        async def here(call: Call[RollbackModel], timeout_s: float) -> ModelInfo:
             machine = self._cluster.machine
             serving, version = machine.registry.get(request.model), machine.roster.machine_version
             if version < SINCE[Rollback]:  # nodes of older releases would stop at the command
@@ -256,27 +239,21 @@ class ModelCalls:
             done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return awaited_info(machine, request.model, done.version)
 
-        return await at_leader(self._cluster, self._leading() is not None, ROLLBACK, call, here)
+        return await self._at_leader(ROLLBACK, here, call)
 
-    async def load(self, call: Call[LoadModel]) -> ModelInfo:
+    async def load(self, call: Call[LoadModel], timeout_s: float) -> ModelInfo:
         request, actor = call.request, call.actor
-
-        async def here(timeout_s: float) -> ModelInfo:
-            machine = self._cluster.machine
-            record, version = machine.registry.get(request.model), machine.roster.machine_version
-            if version < SINCE[SetLoaded]:  # nodes of older releases would stop at the command
-                raise Conflict(
-                    f"the cluster's state machine version {version} cannot unload models: run `idunno upgrade`"
-                )
-            assign: tuple[NodeId, ...] = ()
-            if request.loaded:
-                await self._check_fit(f"{request.model} is not loaded", record.needs, record.files, timeout_s)
-                assign = self._first_workers(record, deployer_of(record))
-            command = SetLoaded(request.model, request.loaded, assign)
-            await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
-            return model_info(machine, machine.registry.get(request.model))
-
-        return await at_leader(self._cluster, self._leading() is not None, LOAD, call, here)
+        machine = self._cluster.machine
+        record, version = machine.registry.get(request.model), machine.roster.machine_version
+        if version < SINCE[SetLoaded]:  # nodes of older releases would stop at the command
+            raise Conflict(f"the cluster's state machine version {version} cannot unload models: run `idunno upgrade`")
+        assign: tuple[NodeId, ...] = ()
+        if request.loaded:
+            await self._check_fit(f"{request.model} is not loaded", record.needs, record.files, timeout_s)
+            assign = self._first_workers(record, deployer_of(record))
+        command = SetLoaded(request.model, request.loaded, assign)
+        await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
+        return model_info(machine, machine.registry.get(request.model))
 
     async def versions(self, call: Call[ByModel]) -> Versions:
         machine = await self._cluster.read(left_s(call))
@@ -321,12 +298,12 @@ class ModelCalls:
             records = (record for record in machine.registry.models() if record.model > after)
             return Models(*page(self._info(machine, record, call.actor) for record in records))
 
-        async def here(timeout_s: float) -> Models:
+        async def here(call: Call[ListModels], timeout_s: float) -> Models:
             return listed(await self._cluster.read(timeout_s))
 
         if call.request.own:
             return listed(self._cluster.machine)
-        return await at_leader(self._cluster, self._leading() is not None, MODELS, call, here)
+        return await self._at_leader(MODELS, here, call)
 
     def _info(self, machine: ClusterStateMachine, record: ModelRecord, actor: Actor) -> ModelInfo:
         """The model with its failing workers, which only the leader knows."""

@@ -2,13 +2,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import chain
 
-from idunno.base.errors import NotFound, NotLeader
+from idunno.base.errors import NotFound
 from idunno.base.ids import NodeId, begun_by
 from idunno.base.latency import mean_s, percentile_s, std_s
 from idunno.base.times import iso_time
-from idunno.coordinator.ports import Cluster, at_leader
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.coordinator.views import paused
@@ -35,6 +35,7 @@ from idunno.scheduler.core.common.rates import Comparison, RateWindow
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.dispatch.turn_length import fair_window_ms
+from idunno.scheduler.handlers.base import Handlers
 from idunno.scheduler.handlers.jobs import job_ids, visible
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.loaded_models import loaded_on, waits_for_memory
@@ -42,42 +43,36 @@ from idunno.scheduler.state.views import Work, describe_next, describe_pause, jo
 from idunno.wire.calls import Actor, Call, Empty, Registrar, Role
 
 
-class StatsCalls:
-    def __init__(
-        self,
-        cluster: Cluster,
-        window: RateWindow,
-        clock_ms: Callable[[], int],
-        leading: Callable[[], SchedulerLeader | None],
-    ) -> None:
-        self._cluster, self._window, self._clock_ms, self._leading = cluster, window, clock_ms, leading
+@dataclass
+class StatsCalls(Handlers):
+    """The handlers for statistics."""
+
+    _window: RateWindow
+    _clock_ms: Callable[[], int]
 
     def register(self, registrar: Registrar) -> None:
-        registrar.register(RATES, self.rates)
-        registrar.register(TIMES, self.times)
-        registrar.register(ASSIGNMENTS, self.assignments)
-        registrar.register(EXPLAIN, self.explain)
+        self._register_at_leader(registrar, RATES, self.rates)
+        self._register_at_leader(registrar, TIMES, self.times)
+        self._register_at_leader(registrar, ASSIGNMENTS, self.assignments)
+        self._register_at_leader(registrar, EXPLAIN, self.explain)
 
-    async def rates(self, call: Call[Empty]) -> Rates:
-        async def here(timeout_s: float) -> Rates:
-            machine = await self._cluster.read(timeout_s)
-            leading, now_ms = self._require_leader(), self._clock_ms()
-            compared, demand = self._compare(machine, leading), leading.autoscaler.demand
-            of_jobs = self._window.rates(now_ms) | compared.rates
-            of_requests, queued = demand.rates(now_ms), demand.waiting(now_ms)
-            rows = [
-                ModelRate(
-                    model=record.model,
-                    rate=of_jobs.get(record.model, 0.0) + of_requests.get(record.model, 0.0),
-                    queries_done=leading.counts.queries_done(record.model),
-                    workers=sum(1 for worker in model_info(machine, record).workers if worker.state == "ready"),
-                    waiting=machine.ledger.pending_rows(record.model) + queued[record.model],
-                )
-                for record in machine.registry.models()
-            ]
-            return Rates(rows, compared.spread, compared.window_ms / 1000, _turns(leading.dispatch))
-
-        return await at_leader(self._cluster, self._leading() is not None, RATES, call, here)
+    async def rates(self, call: Call[Empty], timeout_s: float) -> Rates:
+        machine = await self._cluster.read(timeout_s)
+        leading, now_ms = self._require_leader(), self._clock_ms()
+        compared, demand = self._compare(machine, leading), leading.autoscaler.demand
+        of_jobs = self._window.rates(now_ms) | compared.rates
+        of_requests, queued = demand.rates(now_ms), demand.waiting(now_ms)
+        rows = [
+            ModelRate(
+                model=record.model,
+                rate=of_jobs.get(record.model, 0.0) + of_requests.get(record.model, 0.0),
+                queries_done=leading.counts.queries_done(record.model),
+                workers=sum(1 for worker in model_info(machine, record).workers if worker.state == "ready"),
+                waiting=machine.ledger.pending_rows(record.model) + queued[record.model],
+            )
+            for record in machine.registry.models()
+        ]
+        return Rates(rows, compared.spread, compared.window_ms / 1000, _turns(leading.dispatch))
 
     def _compare(self, machine: ClusterStateMachine, leading: SchedulerLeader) -> Comparison:
         weights = {record.model: record.weight for record in machine.registry.models()}
@@ -89,33 +84,26 @@ class StatsCalls:
             group=lambda model: machine.registry.get(model).needs,
         )
 
-    async def times(self, call: Call[ByModel]) -> Times:
-        async def here(timeout_s: float) -> Times:
-            model = (await self._cluster.read(timeout_s)).registry.get(call.request.model).model
-            timing = self._require_leader().counts.timing(model)
-            return Times(
-                model=model,
-                count=timing.count,
-                mean=mean_s(timing),
-                std=std_s(timing),
-                median=percentile_s(timing, 500),
-                p90=percentile_s(timing, 900),
-                p95=percentile_s(timing, 950),
-                p99=percentile_s(timing, 990),
-            )
+    async def times(self, call: Call[ByModel], timeout_s: float) -> Times:
+        model = (await self._cluster.read(timeout_s)).registry.get(call.request.model).model
+        timing = self._require_leader().counts.timing(model)
+        return Times(
+            model=model,
+            count=timing.count,
+            mean=mean_s(timing),
+            std=std_s(timing),
+            median=percentile_s(timing, 500),
+            p90=percentile_s(timing, 900),
+            p95=percentile_s(timing, 950),
+            p99=percentile_s(timing, 990),
+        )
 
-        return await at_leader(self._cluster, self._leading() is not None, TIMES, call, here)
-
-    async def assignments(self, call: Call[ListAssignments]) -> Assignments:
+    async def assignments(self, call: Call[ListAssignments], timeout_s: float) -> Assignments:
         after = call.request.after
-
-        async def here(timeout_s: float) -> Assignments:
-            machine = await self._cluster.read(timeout_s)
-            leading = self._require_leader()
-            nodes = sorted((r for r in machine.roster.nodes() if r.name > after), key=lambda record: record.name)
-            return Assignments(*page(self._row(machine, leading, record) for record in nodes))
-
-        return await at_leader(self._cluster, self._leading() is not None, ASSIGNMENTS, call, here)
+        machine = await self._cluster.read(timeout_s)
+        leading = self._require_leader()
+        nodes = sorted((r for r in machine.roster.nodes() if r.name > after), key=lambda record: record.name)
+        return Assignments(*page(self._row(machine, leading, record) for record in nodes))
 
     def _row(self, machine: ClusterStateMachine, leading: SchedulerLeader, record: NodeRecord) -> WorkerRow:
         worker = leading.dispatch.workers.get(record.node)
@@ -139,33 +127,23 @@ class StatsCalls:
             paused=paused(record, machine.now_ms) if record.node in leading.dispatch.paused else "",
         )
 
-    async def explain(self, call: Call[Explain]) -> Explanation:
+    async def explain(self, call: Call[Explain], timeout_s: float) -> Explanation:
         what, actor = call.request.what, call.actor
-
-        async def here(timeout_s: float) -> Explanation:
-            machine = await self._cluster.read(timeout_s)
-            leading = self._require_leader()
-            key, waits_for = subject(machine, leading.dispatch, what, actor, self._compare(machine, leading).spread)
-            # Errors about a node or model may hold other users' data; those of one's job do not.
-            errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
-            rows = [
-                Decision(
-                    iso_time(d.at_ms),
-                    " ".join(_name(machine, one) for one in d.about),
-                    f"{d.why}; the error: {d.error}" if errors and d.error else d.why,
-                    d.times,
-                )
-                for d in leading.decisions.about(key)
-            ]
-            return Explanation(what, waits_for, rows, sum(one.get(key, 0) for one in leading.holders.restarts.values()))
-
-        return await at_leader(self._cluster, self._leading() is not None, EXPLAIN, call, here)
-
-    def _require_leader(self) -> SchedulerLeader:
-        leading = self._leading()
-        if leading is None:
-            raise NotLeader("this node is not the scheduler")
-        return leading
+        machine = await self._cluster.read(timeout_s)
+        leading = self._require_leader()
+        key, waits_for = subject(machine, leading.dispatch, what, actor, self._compare(machine, leading).spread)
+        # Errors about a node or model may hold other users' data; those of one's job do not.
+        errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
+        rows = [
+            Decision(
+                iso_time(d.at_ms),
+                " ".join(_name(machine, one) for one in d.about),
+                f"{d.why}; the error: {d.error}" if errors and d.error else d.why,
+                d.times,
+            )
+            for d in leading.decisions.about(key)
+        ]
+        return Explanation(what, waits_for, rows, sum(one.get(key, 0) for one in leading.holders.restarts.values()))
 
 
 def _turns(dispatch: Dispatch) -> Turns | None:
