@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -110,11 +111,7 @@ class CoordinatorService:
         return api.HelloResponse(roster.cluster, self._ca_pem, self._version, self._succeeds, is_member)
 
     async def _enroll(self, call: Call[api.Enroll]) -> api.EnrollResponse:
-        request = call.request
-
-        async def here(timeout_s: float) -> api.EnrollResponse:
-            return await self._enrolment.enroll(request, timeout_s)
-
+        here = partial(self._enrolment.enroll, call.request)
         return await self._coordinator.respond_at_leader(api.ENROLL, call, here)
 
     # -- tokens and users --------------------------------------------------------------------------

@@ -1,6 +1,7 @@
 # The leader's part of `idunno pause` and `idunno resume`, which decide whether a node gets work.
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
@@ -39,9 +40,7 @@ class NodePauses:
         return await self._coordinator.respond_at_leader(NODE_PAUSE, call, here)
 
     async def _resume(self, call: Call[ResumeNode]) -> NodePause:
-        async def here(timeout_s: float) -> NodePause:
-            return await self._set(call.request, call.actor, timeout_s, paused=False)
-
+        here = partial(self._set, call.request, call.actor, paused=False)
         return await self._coordinator.respond_at_leader(NODE_RESUME, call, here)
 
     async def _set(

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, Final
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotLeader
@@ -63,10 +64,7 @@ class Departures:
         node = await self._resolve(call, call.request.node)
         # The id, because another node's state machine may not know the name any more.
         request = LeaveNode(node, call.request.request)
-
-        async def here(timeout_s: float) -> GoneNode:
-            return await self._take_out(node, request.request, call.actor, timeout_s, leave=True)
-
+        here = partial(self._take_out, node, request.request, call.actor, leave=True)
         forwarded = self._coordinator.respond_at_leader(NODE_LEAVE, call, here, request)
         return await (forwarded if node != self._coordinator.me else self._response_or_left(forwarded))
 
@@ -93,10 +91,7 @@ class Departures:
     async def _remove(self, call: Call[RemoveDead]) -> GoneNode:
         node = await self._resolve(call, call.request.node)
         request = RemoveDead(node, call.request.request)
-
-        async def here(timeout_s: float) -> GoneNode:
-            return await self._take_out(node, request.request, call.actor, timeout_s, leave=False)
-
+        here = partial(self._take_out, node, request.request, call.actor, leave=False)
         return await self._coordinator.respond_at_leader(NODE_REMOVE, call, here, request)
 
     async def _resolve(self, call: Call[Any], name: str) -> NodeId:

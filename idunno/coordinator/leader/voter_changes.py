@@ -57,24 +57,16 @@ class Elector:
         self._machine, self._me, self._new_key = coordinator.machine, coordinator.me, new_key
         self._ca_key_pem, self._silent_ms = ca_key_pem, silent_s * 1000
         self._leaving: dict[NodeId, int] = {}  # node -> how many calls want it to leave
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = tasks.Tasks()
         self._wake = asyncio.Event()
 
     def role_changed(self, is_leader: bool, term: Term) -> None:
-        self._cancel()
+        self._tasks.cancel()
         if is_leader:
-            self._task = tasks.begin(self._lead(term), "elector")
+            self._tasks.begin(self._lead(term), "elector")
 
     async def stop(self) -> None:
-        task = self._task
-        self._cancel()
-        if task is not None:
-            await asyncio.wait({task})
-
-    def _cancel(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            self._task = None
+        await self._tasks.end()
 
     def begin_leaving(self, node: NodeId) -> None:
         """The node must not vote until `end_leaving`."""
@@ -109,11 +101,7 @@ class Elector:
             except Exception:
                 log.exception("elector failed")
             self._wake.clear()
-            try:
-                async with asyncio.timeout(until_beat_s(CHECK_S)):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
+            await tasks.is_set_within(self._wake, until_beat_s(CHECK_S))
 
     def _next_change(self, mark: Index, retry_at_s: dict[NodeId, float]) -> Change | None:
         """The next change of voters; None when there is none. `mark`: the last index of the log at

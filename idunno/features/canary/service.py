@@ -146,10 +146,8 @@ class CanaryService:
             )
         except IdunnoError as error:  # errors and latency can still roll it back
             return replace(known, missing=f"its accuracy cannot be read ({error.code})")
-        losses, unanswered = (
-            evidence.losses_of(accuracy, canary, stable),
-            evidence.unanswered_of(accuracy, canary, stable),
-        )
+        losses = evidence.losses_of(accuracy, canary, stable)
+        unanswered = evidence.unanswered_of(accuracy, canary, stable)
         return replace(known, losses=losses, unanswered=unanswered, missing="")
 
     async def _gather(self, model: str, version: int) -> tuple[list[Sample], list[str]]:

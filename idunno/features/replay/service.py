@@ -147,11 +147,9 @@ class ReplayService:
 
     def _ended_with(self, channel: ProcessChannel) -> dict[AskRecords, _Ended]:
         """What there is to keep if the process ends, without what no replay would use."""
-        registry, version, oldest_s = (
-            self._node.machine.registry,
-            AskRecords(channel.model, channel.version),
-            _now_s() - AGE_MAX_S,
-        )
+        registry = self._node.machine.registry
+        version = AskRecords(channel.model, channel.version)
+        oldest_s = _now_s() - AGE_MAX_S
         ended = {
             key: one
             for key, one in self._ended.items()

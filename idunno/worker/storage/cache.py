@@ -19,15 +19,16 @@ import hashlib
 import heapq
 import logging
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, count, groupby
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from idunno.base.disk import Buffer, Disk, File
 from idunno.base.errors import Corrupt, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import BlockId, check_file_name
+from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.file_client import FileClient
 
@@ -96,7 +97,7 @@ class Cache:
         self._free_numbers: list[int] = []
         self._folder_count, self._input_numbers = 0, count()
         self._space_freed = asyncio.Event()  # set whenever there may be more room
-        self._cleanups: set[asyncio.Task[None]] = set()
+        self._cleanups = Tasks(lambda name, error: log.error("cache cleanup failed", exc_info=error))
         self._wanted = Counter[str]()
         self._sweep_timer: asyncio.TimerHandle | None = None
         self.bytes_used = 0
@@ -110,7 +111,8 @@ class Cache:
     async def close(self) -> None:
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
-        tasks = [*self._cleanups, *(e.fetch for e in self._entries.values() if e.fetch is not None)]
+        await self._cleanups.end()
+        tasks = [entry.fetch for entry in self._entries.values() if entry.fetch is not None]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -325,7 +327,7 @@ class Cache:
     def _evict(self, entry: _Entry) -> None:
         self._unlist(entry)
         self._unreserve(entry)
-        self._start_cleanup(self._discard(entry))
+        self._cleanups.begin(self._discard(entry), "cache cleanup")
 
     def _unlist(self, entry: _Entry) -> None:
         if self._entries.get(entry.key) is entry:
@@ -349,16 +351,6 @@ class Cache:
                 log.warning("cache file not removed", extra={"path": path, "error": str(error)})
                 return
         heapq.heappush(self._free_numbers, int(entry.folder.rpartition("/")[2]))
-
-    def _start_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(work)
-        self._cleanups.add(task)
-        task.add_done_callback(self._on_cleanup_done)
-
-    def _on_cleanup_done(self, task: asyncio.Task[None]) -> None:
-        self._cleanups.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            log.error("cache cleanup failed", exc_info=error)
 
     def _next_folder_number(self) -> int:
         if self._free_numbers:

@@ -104,10 +104,8 @@ class AccuracyService:
         return subject
 
     async def _record(self, call: Call[Any], subject: str, action: str, detail: str = "") -> None:
-        name, record = (
-            subject.removeprefix(APPLICATION_PREFIX),
-            subjects.find_record(self._node.machine, subject),
-        )
+        name = subject.removeprefix(APPLICATION_PREFIX)
+        record = subjects.find_record(self._node.machine, subject)
         kind = "model" if name == subject else "application"
         await record_change(self._node.cluster, call, f"{kind}.{action}", name, detail, record.owner if record else "")
 

@@ -87,7 +87,7 @@ async def test_what_nothing_refers_to_goes_and_the_files_of_a_held_model_go_last
         give_up()
         pin.release()
         await until(lambda: cache.bytes_used == 0)
-        await asyncio.gather(*cache._cleanups)
+        await cache._cleanups.ended()
         assert on_disk(tmp_path) == {}
 
 
