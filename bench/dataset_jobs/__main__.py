@@ -24,7 +24,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True, metavar="FOLDER")
     commands = parser.add_subparsers(required=True)
     for function in (
-        *(inputs.prepare, scaling.scale, contests.tables, contests.images),
+        *(inputs.prepare, scaling.scale, scaling.cold, contests.tables, contests.images),
         *(workloads.large, workloads.changed, workloads.fair),
     ):
         text = function.__doc__

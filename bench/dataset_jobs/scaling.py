@@ -1,4 +1,4 @@
-"""Many workers against one, from S3 to S3, each node behind a limited link."""
+"""Many workers against one: a long run behind limited links, and a short, cold one."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import io
 import json
 import os
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -118,3 +119,27 @@ def scale(data: Path, lake: Path, limits=("model", "links"), workers=8, seconds=
                 print(f"    MB through the links: client {moved[0]:.3f}, nodes", *(f"{mb:.1f}" for mb in moved[1:]))
                 check(store, output, expected)
             print(f"  speed-up: {times[0] / times[1]:.2f}")
+
+
+def cold(data: Path, lake: Path, workers=6, rows=6000, files=12, suffix="parquet", pause=5.0, one_s=0.0) -> None:
+    """The first run of a new cluster, against one worker. The model sleeps 10 ms for each row.
+
+    The run starts PAUSE seconds after the deploy. With 0, it competes for the cores with the other
+    workers' loads of the model. ONE_S replaces the run on one worker by its known seconds.
+    """
+    table = pd.DataFrame(np.random.default_rng(0).random((rows, len(NUMBERS))), columns=NUMBERS).reset_index(names="id")
+    (lake / "in").mkdir()
+    for number in range(files):
+        getattr(table[number::files], f"to_{suffix}")(lake / "in" / f"{number:04}.{suffix}", index=False)
+
+    def seconds(count: int) -> float:
+        output = lake / f"out-{count}"
+        with runs.lake_cluster(data, lake, nodes=workers + 1) as (cluster, directory):
+            cluster.deploy("sleeper", inputs.sleeper(lake, 0.01), workers=count)
+            time.sleep(pause)
+            words = ("sleeper", runs.url(lake / "in"), "--keep", "id", "--output", runs.url(output))
+            took_s = runs.infer(f"{count} working", cluster, directory, *words)
+        runs.check_rows(output, rows)
+        return took_s
+
+    print(f"speed-up: {(one_s or seconds(1)) / seconds(workers):.2f}")

@@ -132,21 +132,26 @@ def print_rates(samples: list[tuple[float, int, int]]) -> None:
             )
 
 
-def fair(data: Path, lake: Path, seconds=180, row_ms=1.0) -> None:
-    """Two jobs on three nodes, whose models sleep ROW_MS and five times that for each row."""
+def fair(data: Path, lake: Path, seconds=180, row_ms=1.0, batch_size=0, delay=0.0) -> None:
+    """Two jobs on three nodes, whose models sleep ROW_MS and five times that for each row.
+
+    The costly one starts DELAY seconds after the cheap one, or before it if that is negative.
+    """
     costs = {"cheap": row_ms / 1000, "costly": 5 * row_ms / 1000}
     file_rows = round(3 * seconds / sum(costs.values()) / 10)
     source = inputs.copies(inputs.parquet(lake, file_rows), lake / "in", 10)
     with lake_cluster(data, lake, nodes=3) as (cluster, _):
         for name, row_s in costs.items():
             cluster.deploy(name, inputs.sleeper(lake, row_s))
-        for name in costs:
-            cluster.infer(name, url(source), output=url(lake / name), keep=["id"])
+        order = sorted(costs, key=costs.get, reverse=delay < 0)
+        for name, pause_s in zip(order, (0, abs(delay)), strict=True):
+            time.sleep(pause_s)
+            cluster.infer(name, url(source), output=url(lake / name), keep=["id"], batch_size=batch_size)
         history, deadline_s = [cluster.jobs()], time.monotonic() + LIMIT_S
         while not all(job.finished for job in history[-1]) and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
             history.append(cluster.jobs())
-    for name, states in zip(costs, zip(*history, strict=True), strict=True):
+    for name, states in zip(order, zip(*history, strict=True), strict=True):
         assert states[-1].state == "success", states[-1]
         check_rows(lake / name, 10 * file_rows)
         print(f"{name}: {states[-1].seconds:.2f} s ({phases(states)})")

@@ -124,6 +124,7 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     spec: DatasetSpec
     crashes: int = 0  # how many processes this sample has killed
     is_stage: bool = False  # the model's outputs are not those of the parts
+    is_hurried: bool = False  # a slow model gets a short check for interacting rows, and a split the full one
 
 
 class Direct(msgspec.Struct, frozen=True, tag="direct"):

@@ -88,6 +88,7 @@ from idunno.worker.core.cores import cores_of
 from idunno.worker.datasets.inspector import Inspector
 from idunno.worker.datasets.run import Runs
 from idunno.worker.datasets.source import Inspectors
+from idunno.worker.datasets.warm_up import WarmUps
 from idunno.worker.proofs import Proofs
 
 log = logging.getLogger("idunno.node")
@@ -314,6 +315,9 @@ class Parts:
                 self.agent.on_call_changed()
 
         applier.subscribe(follow_on_call, ApplicationChanged, ModelChanged)
+        self._warm_ups: WarmUps = WarmUps(
+            self._runs, self.agent.context, self.agent.background, self.peers, self.server
+        )
         ExampleService(self.context, self.agent.host)
         DeviceUses(self.context, self.agent.host)
         self.proofs = Proofs(me, self.coordinator, self.agent)
@@ -366,7 +370,13 @@ class Parts:
         self.locations = LocationService(self.context, external=platform.external)
         inspectors = Inspectors(Inspector(platform.spawn_runner), Inspector(platform.spawn_runner))
         self._runs = Runs(
-            coordinator=coordinator, stores=self.locations, files=files, inspectors=inspectors, offload=offload, rng=rng
+            coordinator=coordinator,
+            stores=self.locations,
+            files=files,
+            inspectors=inspectors,
+            offload=offload,
+            rng=rng,
+            warm_up=lambda nodes, notice: self._warm_ups.send(nodes, notice),
         )
         self.datasets = DatasetService(self._runs, self.server)
         self.schedules = ScheduleService(self.context, datasets=self.datasets)

@@ -180,7 +180,7 @@ class Agent:
         idle = IdleModels(memory, self._config.idle_models, on_call)
         self.loader = ModelLoader(memory, available_memory, idle, self._quick_loads)
         self.model_usage = self.loader.usage
-        self._context = TaskContext(
+        self.context = TaskContext(
             me=me,
             boot=boot,
             cache=self._cache,
@@ -224,7 +224,7 @@ class Agent:
     async def start(self) -> None:
         """Raises DiskFailed."""
         await self._cache.open()
-        await self._context.scratch.open()
+        await self.context.scratch.open()
         await self._quick_loads.open()
         self._unloader.start()
         self._keeper.start()
@@ -253,7 +253,7 @@ class Agent:
             await asyncio.wait(self._closing)
         for host in list(self._hosts.values()):
             await host.close()
-        await self._context.directors.stop()
+        await self.context.directors.stop()
         await self.loader.close()
         await self._warm_runners.close()
         await self._quick_loads.close()
@@ -438,7 +438,7 @@ class Agent:
         if not self._prefetch.take(cost_us, self._unfinished_us(), len(others), fetch_bytes=fetch_bytes):
             log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._running)})
             return
-        work = Task(lease, self._context, cost_us)
+        work = Task(lease, self.context, cost_us)
         self._running[key] = work
         work.task = begin(work.run(), f"task {lease.job}/{lease.task}")
         work.task.add_done_callback(lambda task: self._on_task_done(work, task))

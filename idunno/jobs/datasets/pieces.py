@@ -73,6 +73,7 @@ class Scoring(msgspec.Struct, frozen=True):
     spec: DatasetSpec
     types: Types
     model_version: int
+    is_checked: bool = False  # it gets the full check for interacting rows, which a sample may cut short
 
 
 class Layout(msgspec.Struct, frozen=True):

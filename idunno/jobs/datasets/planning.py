@@ -20,12 +20,21 @@ from idunno.jobs.datasets.stored_plan import Split
 from idunno.jobs.store import ABSENT, Entry
 
 SPLITS_MAX: Final = 500_000
+CHECKED_ROWS: Final = 64
+"""Enough for the check whether rows interact."""
 
 
 class RunPlan(NamedTuple):
+    """The work of one run."""
+
     manifest: Manifest
     splits: list[Split]
     report: DatasetReport
+
+    def part_to_check(self) -> str:
+        """The first part with enough rows to show whether they interact, or else the largest."""
+        readable = [split for split in self.splits if not split.error]
+        return max(readable, key=lambda split: min(split.rows, CHECKED_ROWS)).part if readable else ""
 
 
 class Planner:

@@ -35,6 +35,7 @@ class StoredPlan(msgspec.Struct, frozen=True):
     types: Types
     row_s: float
     pages: list[tuple[int, bytes]]  # each with the number of its first split
+    checked_part: str = ""  # the one whose Scoring `is_checked`
 
     def split(self, number: int) -> Split:
         first, page = self.pages[bisect_right(self.pages, number, key=lambda page: page[0]) - 1]

@@ -56,6 +56,8 @@ class Splits:
         policy = model.policy if verdict is None else verdict.applied_to(model.policy)
         if spec.per_file and model.policy.whole and reader.count():  # each file is checked like a job
             policy = checked(model, model.policy, spec, reader)
+        elif scoring.is_checked and policy.whole and reader.count():
+            policy = checked(model, policy, spec, reader)
         return plan_of(model, policy, spec, reader)
 
     def _reader(self, model: BatchedModel, path: str, scoring: Scoring) -> SplitReader:

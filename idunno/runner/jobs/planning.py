@@ -71,8 +71,10 @@ def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: I
     return plan_source(model, replace(request, rules=rules), sources.open(request, signature, rules, Plan()), in_thread)
 
 
-def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: InThread) -> RowCount:
-    """`request` has the complete rules."""
+def plan_source(
+    model: BatchedModel, request: Count, source: Reader, in_thread: InThread, *, is_hurried: bool = False
+) -> RowCount:
+    """Plan an open input. `request` has the complete rules. `is_hurried`: as in `check_job`."""
     signature, stored = model.signature, model.policy
     if signature.kind == WEB and not signature.route:
         raise InvalidArgument(NO_ROUTE)
@@ -92,7 +94,8 @@ def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: 
 
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
-    found = verdicts.check_job(model, context, count, read, is_part=request.is_part or request.split is not None)
+    is_part = request.is_part or request.split is not None
+    found = verdicts.check_job(model, context, count, read, is_part=is_part, is_hurried=is_hurried)
     # Without a plan, the tasks have only the version's policy.
     is_shared = found.is_decided and (
         verdicts.applies_to_version(stored, found) or not (request.may_plan or stored.is_decided)

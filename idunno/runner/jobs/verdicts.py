@@ -58,10 +58,17 @@ def _sample_rows(model: BatchedModel, policy: BatchPolicy, count: int) -> list[r
 
 
 def check_job(
-    model: BatchedModel, context: CallContext, count: int, read: Read, *, is_part: bool = False
+    model: BatchedModel,
+    context: CallContext,
+    count: int,
+    read: Read,
+    *,
+    is_part: bool = False,
+    is_hurried: bool = False,
 ) -> BatchPolicy:
     """The policy for a job of `count` rows. `is_part`: they are one of many splits, each of which
-    gets a shorter check, and which cannot be made one call just in case."""
+    gets a shorter check, and which cannot be made one call just in case. `is_hurried`: all workers
+    wait, so a slow model that passes on a few rows is not run on more."""
     stored, context = context.policy, replace(context, unit=Unit.ONE_CALL)
     if not _needs_check(stored, count):
         return stored
@@ -69,7 +76,7 @@ def check_job(
     found, began_s = replace(stored, mode=Mode.UNDECIDED), time.perf_counter()
     if sample is not None:
         found = model.check(sample, context.with_policy(found), add_missing=not stored.is_decided)
-    is_quick = time.perf_counter() - began_s < SPLIT_S
+    is_quick = time.perf_counter() - began_s < (PART_S if is_hurried and found.is_batched else SPLIT_S)
     if is_quick and found.whole and found.mode is not Mode.ALONE and found.reason is not Reason.PASSED_WITH_RANDOM:
         found = _check_halves(model, context.with_policy(found), count, read, is_part)
     elif is_quick and stored.whole and not found.whole:  # it seems to sort, as an aggregate by distinct keys does

@@ -27,6 +27,11 @@ class Inspector:
         self._idle_at_s = 0.0
         self._tasks = Tasks()
 
+    async def start(self) -> None:
+        """Start the process ahead of its use. Raises ModelFailed."""
+        async with self.process():
+            return
+
     async def inspect(self, request: Inspect) -> Inspected:
         """Raises InvalidArgument for a bad file, ModelFailed if the process fails."""
         async with self.process() as runner:
@@ -68,6 +73,11 @@ class Directors:
         self._all: list[Inspector] = []
         self._free: list[Inspector] = []
         self._turns: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()  # by job
+
+    async def start(self, job: str) -> None:
+        """Start a process ahead of its use, unless one is free. Raises ModelFailed."""
+        async with self.take(job):
+            return
 
     @asynccontextmanager
     async def take(self, job: str) -> AsyncIterator[Runner]:

@@ -16,27 +16,31 @@ from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
+from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import GROUPED, Layout
 from idunno.jobs.datasets.planning import Planner, RunPlan
-from idunno.jobs.datasets.sizing import RunCapacity
+from idunno.jobs.datasets.sizing import RowCost, RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
-from idunno.worker.datasets.run import Run
+from idunno.worker.datasets.run import Run, WarmUp
 from idunno.worker.datasets.sample import RunSample, sample
-from idunno.worker.datasets.source import Source, list_input
+from idunno.worker.datasets.source import SMALL_BYTES, Source, list_input
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import digest
 
 OPENED_AT_ONCE: Final = 4
+GUESSED_WORKERS: Final = 8
+"""So many workers start before a row's cost is known, or one for each table if those are more."""
 
 
 async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
-    spec, offload = run.spec, run.runs.offload
+    """Decide what the run scores and deletes, and store that unless it is a dry run."""
+    spec, offload, signature = run.spec, run.runs.offload, run.signature
     listing, output = await list_input(run.store, spec.input), await run.output.files()
     inputs = await offload(lambda: select_inputs(listing, run.signature))
     if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
@@ -48,8 +52,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
     else:
-        failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
-        sampled, cost = await sample(source, inputs, spec, failed, run_sample)
+        sampled, cost = await _sample(run, source, inputs, last, run_sample)
         types, note = sampled.types, sampled.note
         is_fixed = False
     manifest = Manifest(
@@ -66,6 +69,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     )
     capacity = _capacity(run)
     planner = await offload(lambda: Planner(spec, inputs, manifest, output, capacity))
+    _warm_up(run, inputs, planner.expected_splits)
     layouts = await _layouts(run, source, inputs, planner.to_divide)
     plan = await offload(lambda: planner.plan(layouts))
     note = "; ".join(filter(None, (inputs.note, note)))
@@ -76,7 +80,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         return done
     await check_gone(run, planner.dropped)
     await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
-    await _store(run, inputs, plan, output.get(MANIFEST))
+    await _store(run, inputs, plan, output.get(MANIFEST), "" if is_fixed and is_complete else plan.part_to_check())
     rows = sum(split.rows for split in plan.splits)
     return replace(done, plan=manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
 
@@ -111,6 +115,31 @@ def _capacity(run: Run) -> RunCapacity:
         shortest_s=shortest_task_us(len(all_slots), sum(all_slots)) / 1e6,
         is_shared=any(job.job != run.record.job for job in machine.ledger.unfinished()),
     )
+
+
+def _warm_up(run: Run, inputs: Inputs, splits: int) -> None:
+    """Let the workers for so many splits start their processes, this one first."""
+    nodes = sorted((worker.node for worker in _workers(run)), key=lambda node: (node != run.node, node))[:splits]
+    if nodes and not run.spec.dry_run:
+        reads_footers = inputs.kind in ("", "parquet") and any(file.size > SMALL_BYTES for file in inputs.files)
+        run.runs.warm_up(nodes, WarmUp(run.record.job, splits // len(nodes), reads_footers))
+
+
+async def _sample(
+    run: Run, source: Source, inputs: Inputs, last: Manifest | None, run_sample: RunSample
+) -> tuple[Sampled, RowCost]:
+    """Sample the input while workers start. The others do so once it has proved readable."""
+    failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
+    files, guess = len(inputs.files), min(GUESSED_WORKERS, len(_workers(run)))
+    # Another model's results are replaced only after the full check.
+    is_hurried = not run.spec.dry_run and (last is None or last.model == _model_name(run))
+
+    async def run_beside_starts(request: Sample) -> Sampled:
+        _warm_up(run, inputs, min(files, guess) if inputs.kind in GROUPED else max(files, guess))
+        return await run_sample(replace(request, is_hurried=is_hurried))
+
+    _warm_up(run, inputs, 1)
+    return await sample(source, inputs, run.spec, failed, run_beside_starts)
 
 
 async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | None:
@@ -161,7 +190,8 @@ async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Ent
     return layouts
 
 
-async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None) -> None:
+async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None, checked_part: str) -> None:
+    """Write the manifest into the output, and the plan into SDFS."""
     manifest, offload, files = plan.manifest, run.runs.offload, run.runs.files
     content = await offload(lambda: manifests.encode(manifest))
     if len(content) > manifests.BYTES_MAX // 2:  # the commit adds to it
@@ -169,9 +199,8 @@ async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None
             "the names of the input's files are too many for one manifest: score its folders one by one"
         )
     await run.output.write(MANIFEST, content, replaces)
-    stored = StoredPlan(
-        inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, await offload(lambda: pages_of(plan.splits))
-    )
+    pages = await offload(lambda: pages_of(plan.splits))
+    stored = StoredPlan(inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, pages, checked_part)
     await stored_files.write(files, splits_file(manifest.job, manifest.plan), msgspec.msgpack.encode(stored))
     await stored_files.write(
         files, manifest_file(manifest.job, manifest.plan), await offload(lambda: zlib.compress(content, 1))

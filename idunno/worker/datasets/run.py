@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -41,6 +41,14 @@ class JobFailed(InvalidArgument):
     """No result of the task's job is valid."""
 
 
+class WarmUp(msgspec.Struct, frozen=True):
+    """A planner's notice to a worker that about so many splits of this job will follow."""
+
+    job: str
+    splits: int
+    reads_footers: bool
+
+
 class Runs(msgspec.Struct, kw_only=True):
     """What the runs on one node share."""
 
@@ -50,6 +58,7 @@ class Runs(msgspec.Struct, kw_only=True):
     inspectors: Inspectors
     offload: Offload
     rng: random.Random
+    warm_up: Callable[[Sequence[NodeId], WarmUp], None]  # WarmUps.send
     _plans: dict[str, StoredPlan] = {}  # least recently used first
     _fetching: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
 

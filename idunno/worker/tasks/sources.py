@@ -104,7 +104,7 @@ class DatasetInput:
             raise InvalidArgument(split.error)
         source = run.source(plan.folder, plan.kind)
         piece = source.piece(split.inputs, split.partition, split.span)
-        scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version)
+        scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version, split.part == plan.checked_part)
         async with run.scratch.file() as path:
             await source.copy(split.inputs, piece, path)
             try:

@@ -155,10 +155,22 @@ def test_one_file_in_other_formats_keeps_text_as_text(lake):
     assert list(pd.read_json(lake.output / lake.parts()[0], lines=True).id) == ["007", "=A1"]
 
 
-def test_rows_that_interact_only_across_files_are_refused(lake):
+def test_rare_interaction_of_a_slow_model_fails_each_run_and_replaces_no_results(lake):
+    lake.put("a.parquet", {"x": range(1, 65), "z": [*range(62), 1, 63]})
+    for options in ({"dry_run": True}, {}, {}):
+        lake.run("slow-sums", state="failed", **options)
+        assert "--per-file" in lake.info.reason
+    lake.run()
+    results = lake.files()
+    lake.run("slow-sums", state="failed")
+    assert lake.files() == results
+
+
+@pytest.mark.parametrize("model", ["sums", "slow-sums"])
+def test_rows_that_interact_only_across_files_are_refused(lake, model):
     for day in (1, 2):
         lake.put(f"{day}.parquet", {"x": [day, 5, 7, 9], "z": list("abcd")})
-    lake.run("sums", state="failed")
+    lake.run(model, state="failed")
     assert "--per-file" in lake.info.reason
 
 

@@ -43,6 +43,8 @@ SILENT_MS: Final = 30_000
 of 10 s."""
 URGENT_MODELS_MAX: Final = 4
 """The number of models checked for an urgent task whenever a task ends."""
+SHORT_ROUNDS: Final = 8
+"""A job is short if at most this many tasks are queued for each leased one."""
 LEASES_MAX: Final = 64
 """The most leases per poll. This bounds the response, whatever the worker requests."""
 
@@ -317,6 +319,8 @@ class Dispatch:
             if len(worker.leases) >= worker.slots and self._idle_can_take_all(model):
                 # A busy worker must not prefetch tasks that another worker could start now.
                 continue
+            if self._would_run_ahead(worker, model):
+                continue
 
             only_failed = only_retries or self.kept.defers_tasks(worker.node, (model, max(versions)), holders)
 
@@ -368,6 +372,15 @@ class Dispatch:
             worker = self.workers[node]
             free += worker.waiting and len(worker.leases) < worker.slots and self.switching.has(node, model)
         return self.queues.ready_of_model(model) <= free
+
+    def _would_run_ahead(self, worker: Worker, model: str) -> bool:
+        """Whether the worker would prefetch a split of a short job while another model's job is
+        planned. The short job would then have too few splits left to make up for its lead."""
+        if len(self.queues.clock) > 1 or self.queues.ready_of_model(model) > SHORT_ROUNDS * len(self.leases):
+            return False
+        splits = sum(lease.head.is_dataset and lease.task != PLAN for lease in worker.leases.values())
+        rivals = (lease for lease in self.leases.values() if lease.task == PLAN and lease.head.model != model)
+        return splits >= worker.slots and any(rivals)
 
     def _holders_of(self, model: str, history: History) -> set[NodeId]:
         """The workers that can do such a task."""
