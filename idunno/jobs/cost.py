@@ -127,6 +127,7 @@ class CostProbe:
         """Whether no smaller run confirms the largest one's time per row, and that run is short,
         only the second, or far slower per row than a smaller one."""
         ratios = [1000 * us / rows / self.row_ns for rows, us in self._times_us.items() if rows < self.rows]
-        if self.is_slow or any(0.95 < ratio < 1.1 for ratio in ratios):
+        ratio_max = 1.1 if self.took_us < STALL_US else 1.5  # a long run is costly to repeat
+        if self.is_slow or any(0.95 < ratio < ratio_max for ratio in ratios):
             return False
         return self.took_us < STALL_US or len(ratios) == 1 or min(ratios) < 0.5

@@ -66,7 +66,7 @@ class RunCapacity(NamedTuple):
 class Sizer:
     """Divides a run of about `rows` into splits. `batch_size`: a user's rows for each split.
 
-    In all methods, `later` is the number of the run's rows that follow those in question.
+    In all methods, `later` is the number of the run's rows that follow the given ones.
     """
 
     def __init__(self, cost: RowCost, rows: int, capacity: RunCapacity, batch_size: int = 0) -> None:

@@ -28,6 +28,9 @@ from idunno.runner.interface.outputs import split_rows
 
 ALONE_S: Final = 0.5
 """The time for running rows alone. Up to three more runs of them follow."""
+SLOW_S: Final = 0.25
+REPEATED_ROWS: Final = 4
+"""If the complete rows took SLOW_S, only so many run again beside those with missing values."""
 
 Run: TypeAlias = Callable[[Group], list[Any]]
 """One call. It returns the outputs unsplit, in the signature's order. Raises ModelFailed."""
@@ -53,7 +56,9 @@ class Check:
         complete = np.flatnonzero(~has_missing).tolist()
         if policy.merged or len(complete) < 2:
             return self._compare(policy, rows, outliers)
+        began_s = self.clock()
         found = self._compare(policy, rows.take(complete), outliers)
+        repeated = complete if self.clock() - began_s < SLOW_S else complete[:REPEATED_ROWS]
         if not found.is_decided and has_missing.any():
             return self._compare(policy, rows, outliers)
         # What seems random may be state, such as a running mean, which a NaN would corrupt for
@@ -62,6 +67,7 @@ class Check:
         if not found.is_batched or not (add_missing or has_missing.any()):
             return found
         with self._guard_state(rows.take(complete[-1:])) if add_missing else nullcontext():
+            rows = rows.take(sorted([*repeated, *np.flatnonzero(has_missing).tolist()]))
             second = self._compare(found, with_missing_values(rows) if add_missing else rows)
         return replace(found, mode=Mode.MISSING_ALONE) if second.mode is Mode.ALONE else found
 

@@ -40,7 +40,7 @@ GUESSED_WORKERS: Final = 8
 
 async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     """Decide what the run scores and deletes, and store that unless it is a dry run."""
-    spec, offload, signature = run.spec, run.runs.offload, run.signature
+    spec, offload = run.spec, run.runs.offload
     listing, output = await list_input(run.store, spec.input), await run.output.files()
     inputs = await offload(lambda: select_inputs(listing, run.signature))
     if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
