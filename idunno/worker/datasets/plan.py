@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import math
 import zlib
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -21,8 +22,8 @@ from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import GROUPED, Layout
-from idunno.jobs.datasets.planning import Planner, RunPlan
-from idunno.jobs.datasets.sizing import RowCost, RunCapacity
+from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan
+from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost, RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
@@ -131,15 +132,16 @@ async def _sample(
     """Sample the input while workers start. The others do so once it has proved readable."""
     failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
     files, guess = len(inputs.files), min(GUESSED_WORKERS, len(_workers(run)))
-    # Another model's results are replaced only after the full check.
-    is_hurried = not run.spec.dry_run and (last is None or last.model == _model_name(run))
+    # Only a large split can complete the check, and too late to spare another model's results.
+    may_hurry = not (run.spec.dry_run or run.spec.batch_size) and (last is None or last.model == _model_name(run))
+    hurried_rows = CHECKED_ROWS * SPLITS_PER_SLOT * _capacity(run).slots if may_hurry else math.inf
 
     async def run_beside_starts(request: Sample) -> Sampled:
         _warm_up(run, inputs, min(files, guess) if inputs.kind in GROUPED else max(files, guess))
-        return await run_sample(replace(request, is_hurried=is_hurried))
+        return await run_sample(request)
 
     _warm_up(run, inputs, 1)
-    return await sample(source, inputs, run.spec, failed, run_beside_starts)
+    return await sample(source, inputs, run.spec, failed, run_beside_starts, hurried_rows)
 
 
 async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import AsyncExitStack
 from itertools import islice
@@ -39,9 +40,17 @@ def spread(files: Sequence[Entry], failed: Container[str]) -> Iterator[Entry]:
 
 
 async def sample(
-    source: Source, inputs: Inputs, spec: DatasetSpec, failed: Container[str], run: RunSample
+    source: Source,
+    inputs: Inputs,
+    spec: DatasetSpec,
+    failed: Container[str],
+    run: RunSample,
+    hurried_rows: float = math.inf,
 ) -> tuple[Sampled, RowCost]:
-    """Raises the first file's error if none is of use."""
+    """The input's types and a row's cost. Raises the first file's error if none is of use.
+
+    The Sample `is_hurried` if the input seems to have `hurried_rows`.
+    """
     files, errors = spread(inputs.files, failed), list[IdunnoError]()
     while True:
         async with AsyncExitStack() as stack:
@@ -49,8 +58,9 @@ async def sample(
             errors += await (copies.add_group(files) if inputs.kind in GROUPED else copies.add_tables(files, spec))
             if not copies.rows:
                 raise errors[0] if errors else InvalidArgument(f"{spec.input} has no rows: check the URL")
+            rows = copies.rows * sum(file.size for file in inputs.files) / max(1, copies.file_bytes)
             try:
-                sampled = await run(Sample(copies.pieces, spec))
+                sampled = await run(Sample(copies.pieces, spec, is_hurried=rows >= hurried_rows))
             except InvalidArgument as error:
                 if len(errors) > 1:  # three samples are enough
                     raise

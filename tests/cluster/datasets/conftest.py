@@ -17,8 +17,8 @@ MODELS = {
     "centre": "def predict(batch: pd.DataFrame):\n    return batch['x'] - batch['x'].mean()",
     "late": "def predict(batch: pd.DataFrame):\n    return batch['x'] + (batch['x'] < 0) * len(batch)",
     "sums": "def predict(batch: pd.DataFrame):\n    return batch.groupby('z')['x'].transform('sum')",
-    "slow-sums": "import time\ndef predict(batch: pd.DataFrame):\n    time.sleep(0.006 * len(batch))\n"
-    "    return batch.groupby('z', dropna=False)['x'].transform('sum')",
+    "slow-sums": "import time\ndef predict(batch: pd.DataFrame):\n    time.sleep(0.005 * len(batch))\n"
+    "    return batch.groupby('z')['x'].transform('sum')",
     "codes": "def predict(batch: pd.DataFrame):\n    return batch['x'].cat.codes",
     "inverse": "import os\ndef predict(batch: list[dict]):\n"
     "    return [1 / r['x'] if r['x'] != 13 else os._exit(9) for r in batch]",

@@ -155,10 +155,11 @@ def test_one_file_in_other_formats_keeps_text_as_text(lake):
     assert list(pd.read_json(lake.output / lake.parts()[0], lines=True).id) == ["007", "=A1"]
 
 
-def test_rare_interaction_of_a_slow_model_fails_each_run_and_replaces_no_results(lake):
-    lake.put("a.parquet", {"x": range(1, 65), "z": [*range(62), 1, 63]})
-    for options in ({"dry_run": True}, {}, {}):
-        lake.run("slow-sums", state="failed", **options)
+@pytest.mark.parametrize("rows", [64, 3_000])
+def test_rare_interaction_of_a_slow_model_fails_each_run_and_replaces_no_results(lake, rows):
+    lake.put("a.parquet", {"x": range(rows), "z": [*range(62), 1, *range(63, rows)]})
+    for _ in range(2):
+        lake.run("slow-sums", state="failed")
         assert "--per-file" in lake.info.reason
     lake.run()
     results = lake.files()
@@ -166,10 +167,10 @@ def test_rare_interaction_of_a_slow_model_fails_each_run_and_replaces_no_results
     assert lake.files() == results
 
 
-@pytest.mark.parametrize("model", ["sums", "slow-sums"])
-def test_rows_that_interact_only_across_files_are_refused(lake, model):
+@pytest.mark.parametrize(("model", "rows"), [("sums", 4), ("slow-sums", 2_000)])
+def test_rows_that_interact_only_across_files_are_refused(lake, model, rows):
     for day in (1, 2):
-        lake.put(f"{day}.parquet", {"x": [day, 5, 7, 9], "z": list("abcd")})
+        lake.put(f"{day}.parquet", {"x": range(day, day + rows), "z": range(rows)})
     lake.run(model, state="failed")
     assert "--per-file" in lake.info.reason
 
