@@ -218,7 +218,8 @@ async def _run(control: int) -> None:
 def main() -> None:
     parent, control = map(int, sys.argv[1:3])
     die_with(parent)
-    os.dup2(2, 1)  # the end of the output tells the node that the imports are done
+    os.write(1, b"\n")  # tells the node that the imports are done
+    os.dup2(2, 1)  # it reads no more of that pipe
     raise_limit()
     give_back_large_blocks(FREE_BYTES_KEPT)
     gc.freeze()  # scanning all modules would block requests for about 20 ms

@@ -58,12 +58,12 @@ class _Process:
         self._reading = [asyncio.create_task(self._lines.read(process.stderr))]
 
     def hold_while_starting(self, held: AsyncExitStack) -> None:
-        """Release `held` when the process closes its standard output, or ends."""
+        """Release `held` when the process writes to its standard output, or ends."""
 
         async def hold() -> None:
             async with held:
                 assert self._process.stdout is not None
-                await self._process.stdout.read()
+                await self._process.stdout.read(1)
 
         self._reading.append(asyncio.create_task(hold()))
 

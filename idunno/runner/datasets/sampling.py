@@ -42,7 +42,7 @@ FIRST_ROWS: Final = SAMPLE_ROWS[0]
 CAUTIOUS_ROWS: Final = 64
 FIRST_FILE_US: Final = 60_000
 """The time to which the runs on the first file grow."""
-OTHERS_NS: Final = 100_000_000
+OTHERS_NS: Final = 200_000_000
 """The time for the rows of all other files."""
 HURRIED_ROW_NS: Final = 4_000_000
 """With cheaper rows, the full check across files takes less than half a second."""
