@@ -44,6 +44,7 @@ class Registry:
 
 def machine_with(registry: Registry) -> ClusterStateMachine:
     roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get, user={}.get, find={}.get)
+    roster.machine_version = 7
     parts = {"registry": registry, "roster": roster, "applications": Applications(), "shares": Shares()}
     parts["namespace"] = SimpleNamespace(find={}.get)
     return cast(ClusterStateMachine, SimpleNamespace(**parts, pinned_versions=lambda model: ()))
