@@ -88,8 +88,8 @@ from idunno.worker.core.cores import cores_of
 from idunno.worker.datasets.inspector import Inspector
 from idunno.worker.datasets.run import Runs
 from idunno.worker.datasets.source import Inspectors
-from idunno.worker.datasets.warm_up import WarmUps
 from idunno.worker.proofs import Proofs
+from idunno.worker.tasks.warm_up import WarmUps
 
 log = logging.getLogger("idunno.node")
 
