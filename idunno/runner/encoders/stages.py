@@ -46,7 +46,7 @@ class StageEncoder(JsonEncoder):
 
     def _good_rows(self) -> Values:
         """The outputs of the requests without an error, in order."""
-        values = concatenate([of_columns(columns) for _, columns in self._chunks])
+        values: Values = concatenate([of_columns(columns) for _, columns in self._chunks])
         positions, good = list(chain.from_iterable(some for some, _ in self._chunks)), self._batch.good_rows()
         if positions == good:
             return values

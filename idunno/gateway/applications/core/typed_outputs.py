@@ -57,7 +57,7 @@ def decode(outputs: Outputs, *, only_nulls: bool = False) -> Values:
     if len(outputs.blocks) > BYTES_MAX:
         raise TooLarge(f"a model returns more than {BYTES_MAX >> 20} MiB: send fewer rows, or run a job")
     blocks = results.blocks(io.BytesIO(results.MAGIC + outputs.blocks))
-    values = concatenate([values_of(block, arrays=False) for block in blocks])
+    values: Values = concatenate([values_of(block, arrays=False) for block in blocks])
     if count_of(values) != len(outputs.values):
         raise ModelFailed("a model's process sent a response that does not match the request")
     return values
