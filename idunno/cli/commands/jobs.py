@@ -19,7 +19,7 @@ from idunno.base.os_errors import naming
 from idunno.base.times import age_text
 from idunno.cli.common import render
 from idunno.cli.common.job_summary import job_result, keeps_running, retain_option, show_submitted
-from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Age, Section, command, settings
+from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Age, Section, command, settings, stated
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import (
     STREAM,
@@ -73,19 +73,13 @@ if TYPE_CHECKING:
 def infer(
     model: str,
     data: tuple[str, ...],
-    batch_size: int | None,
     query: str,
     output: str | None,
     table: str,
     format: str | None,
-    keep: list[str],
-    keep_all: bool,
-    column: str,
-    params: dict[str, Any],
     no_escape_formulas: bool,
     no_wait: bool,
-    retain: float | None,
-    **dataset: Any,
+    **options: Any,
 ) -> None:
     """Run a batch job that passes INPUT through MODEL. That may be an application, written
     app:NAME if a model has its name too. The result of
@@ -102,27 +96,20 @@ def infer(
     """
     from idunno.jobs.urls import is_dataset_output
 
+    chosen, keep, keep_all = stated(options), options["keep"], options["keep_all"]
     if keep and keep_all:
         raise usage("give either --keep or --keep-all")
-    chosen: dict[str, Any] = {
-        "batch_size": batch_size or 0,
-        "keep": keep,
-        "keep_all": keep_all,
-        "column": column,
-        "params": params,
-        "retain": retain,
-    }
     if output is not None and is_dataset_output(output):
         if len(data) > 1 or query or table:
             raise usage("a dataset job takes one folder or file as INPUT, and neither --query nor --table")
-        chosen |= dataset | {"output": output, "format": format or "", "escape_formulas": not no_escape_formulas}
+        chosen |= {"output": output, "format": format or "", "escape_formulas": not no_escape_formulas}
 
         async def start(cluster: Cluster) -> JobInfo:
             return await (await cluster.infer(model, data[0], **chosen)).info()
 
         datasets.run(start, no_wait=no_wait)
         return
-    datasets.refuse_options(dataset)
+    datasets.refuse_options()
     if "file" in (scheme_of(data[0]), scheme_of(output)) or (data[0].startswith("sdfs:") and data[0].endswith("/")):
         raise usage(
             "only a dataset job can use file:// or a folder in sdfs:, and its --output is a folder in sdfs:, s3:// or "

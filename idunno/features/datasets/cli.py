@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -26,6 +26,7 @@ QUIET_S: Final = 5.0
 """Planning takes a few seconds, which is no reason for a line in a script's log."""
 RATE_POLLS: Final = 60
 """The rate is that of so many polls: a minute at least, which covers the longest splits."""
+ONLY_FOR_DATASETS: Final = ("schema", "per_file", "all", "retry_errors", "delete", "share_results", "dry_run")
 
 
 def _schema(context: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, str]:
@@ -69,12 +70,12 @@ dataset_options: Final = together(
 """Adds the options that only dataset jobs have. They are arguments of `Cluster.infer`."""
 
 
-def refuse_options(values: Mapping[str, Any]) -> None:
+def refuse_options() -> None:
     """For an ordinary job. Raises UsageError if one of these options was given."""
     context = click.get_current_context()
     for option in context.command.params:
         name = option.name or ""
-        if name in values and context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+        if name in ONLY_FOR_DATASETS and context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
             from idunno.features.datasets.client import FOLDERS
 
             raise usage(f"{option.opts[0]} is only for dataset jobs: give --output {FOLDERS}")
