@@ -28,10 +28,11 @@ from idunno.base.version import VERSION
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import Succession
+from idunno.coordinator.backup_file import Keys
 from idunno.coordinator.owners import reserved_owners, revoked_users
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.coordinator.views import member_address
 from idunno.node.admin import identity_switch
@@ -66,17 +67,6 @@ class Founder:
     config: NodeConfig | None = None  # only for a node that is made here
 
 
-@dataclass(frozen=True, slots=True)
-class Authority:
-    """A CA, with the users and tokens that it admitted."""
-
-    ca_pem: bytes
-    ca_key_pem: bytes
-    users: tuple[UserRecord, ...] = ()
-    tokens: tuple[TokenRecord, ...] = ()
-    secrets_key: bytes = b""  # as in a backup
-
-
 @dataclass(slots=True)
 class NewCluster:
     """The new cluster while it is being made."""
@@ -86,7 +76,7 @@ class NewCluster:
     recovery: str
     at_ms: int
     token: str
-    authority: Authority
+    authority: Keys
     cluster_key: bytes
     nodes: list[NodeRecord]
     keys: dict[NodeId, tuple[bytes, bytes]]  # certificate, private key
@@ -102,15 +92,15 @@ def create_identity(
     what: str,
     founders: Sequence[Founder],
     machine: ClusterStateMachine,
-    authority: Authority | None,
+    authority: Keys | None,
     *,
     keep_jobs: bool,
     reserve_names: bool = True,
 ) -> NewCluster:
     """Make the identity of the new cluster. This changes `machine` into its first state. Without
     `authority`, revoked names stay revoked, and `reserve_names` reserves those of owners."""
-    chosen = authority or Authority(
-        *make_ca(), users=(*revoked_users(machine), *(reserved_owners(machine) if reserve_names else ()))
+    chosen = authority or Keys(
+        *make_ca(), users=[*revoked_users(machine), *(reserved_owners(machine) if reserve_names else ())], tokens=[]
     )
     text, token_id, secret_hash = make_token(fingerprint(chosen.ca_pem))
     at_ms = now_ms()
@@ -138,7 +128,7 @@ def create_identity(
         )
         new.nodes.append(record)
     token = TokenRecord(token_id, "node", secret_hash, max(at_ms, machine.now_ms) + TOKEN_S * 1000, what)
-    founding = Founding(new.cluster, new.cluster_key, tuple(new.nodes), (*chosen.tokens, token), chosen.users)
+    founding = Founding(new.cluster, new.cluster_key, tuple(new.nodes), (*chosen.tokens, token), tuple(chosen.users))
     new.jobs_cancelled = refound(machine, founding, at_ms, jobs_go_on=keep_jobs)
     return new
 

@@ -32,7 +32,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.secrets.core.sealing import KEY_FILE
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.init_and_join import new_record
-from idunno.node.admin.new_cluster import Authority, Founder
+from idunno.node.admin.new_cluster import Founder
 from idunno.node.admin.recover import ROWS_SHOWN_MAX, examine, finished, locked, lost_versions
 from idunno.node.admin.restore_blocks import BlockSource, fill
 from idunno.node.admin.survivors import add_smalls, blocks_of, small_missing, small_wanted
@@ -48,7 +48,7 @@ class Backup:
 
     head: b.Head
     machine: ClusterStateMachine
-    authority: Authority | None
+    authority: b.Keys | None
     smalls: set[BlockId] = field(default_factory=set)
 
 
@@ -73,10 +73,7 @@ def read_backup(path: Path, passphrase: str | None, what: str = "") -> Backup:
                 elif kind == b.SMALL:
                     smalls.update(small.block for small in b.decode_smalls(payload, what))
                 elif passphrase is not None and head is not None:
-                    keys = b.open_keys(payload, passphrase, head, what)
-                    authority = Authority(
-                        keys.ca_pem, keys.ca_key_pem, tuple(keys.users), tuple(keys.tokens), keys.secrets_key
-                    )
+                    authority = b.open_keys(payload, passphrase, head, what)
         machine = ClusterStateMachine.restored(reader)
         _check_names(machine)
     except (DecodeError, LookupError, ValueError) as error:
