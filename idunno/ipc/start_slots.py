@@ -22,9 +22,10 @@ log = logging.getLogger("idunno.node")
 
 SLOTS_MIN: Final = 4
 """Three frozen nodes must not block the others."""
-WAIT_S: Final = 60.0
+WAIT_S: Final = 180.0
 """After this long, a process starts without a slot."""
-POLL_S: Final = 0.1
+POLL_S: Final = 0.02
+POLL_MAX_S: Final = 1.0
 
 
 class StartSlots:
@@ -39,12 +40,12 @@ class StartSlots:
     async def slot(self) -> AsyncIterator[None]:
         """Wait for a slot, and hold it while a process imports its modules. Raises OSError."""
         clock = asyncio.get_running_loop().time
-        deadline_s = clock() + WAIT_S
+        began_s = clock()
         while self._slot is None and not self._take():
-            if clock() >= deadline_s:
+            if (waited_s := clock() - began_s) >= WAIT_S:
                 log.warning("other nodes of this machine are still starting processes", extra={"waited_s": WAIT_S})
                 break
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(min(POLL_MAX_S, POLL_S + waited_s / 10))  # a long wait means many who poll
         self._starts += 1
         try:
             yield

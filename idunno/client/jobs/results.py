@@ -46,9 +46,12 @@ if TYPE_CHECKING:
     from idunno.client.tables.result_table import ResultTable
 
 FETCH_AHEAD: Final = 4
-"""The number of parts that are fetched at once, which hides the round trips of small ones."""
+"""The number of parts that are fetched at once, whatever their size."""
+SMALL_AHEAD: Final = 64
+"""The same for parts that fit into SPOOL_BYTES together. A large cluster finishes many in the time
+of one round trip."""
 SPOOL_BYTES: Final = 4 * 1024 * 1024
-"""The most that one part takes in memory. At most FETCH_AHEAD + 1 parts are there at once."""
+"""The most that one part takes in memory."""
 PAGES_SEARCHED: Final = 10
 """How many pages of a finished job's parts are searched for errors. They list about 70,000
 tasks."""
@@ -205,7 +208,7 @@ async def _fetched(client: Base, run: Sequence[OutputInfo], deadline: Deadline) 
     todo = deque(run)
     try:
         while todo or waiting:
-            while todo and len(waiting) < FETCH_AHEAD:
+            while todo and len(waiting) < (SMALL_AHEAD if todo[0].size * SMALL_AHEAD <= SPOOL_BYTES else FETCH_AHEAD):
                 part = todo.popleft()
                 waiting.append((part, asyncio.create_task(fetch_part(client, part, deadline)) if part.name else None))
             part, task = waiting.popleft()

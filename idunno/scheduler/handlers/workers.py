@@ -153,6 +153,8 @@ class WorkerCalls:
         attempt = lease.attempt if lease is not None and lease.node == node and not lease.ended else None
         leading.dispatch.reporting(job, task, node)
         try:
+            if lease is not None and isinstance(command, CompleteTask | CompleteSplit):
+                await leading.reports.join(len(leading.dispatch.workers), lease.since_ms)
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         except PERMANENT_ERRORS as error:
             has_backup = leading.dispatch.leave(job, task, node)

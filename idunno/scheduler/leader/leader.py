@@ -40,6 +40,7 @@ from idunno.scheduler.leader.ledger_tasks import LedgerReady
 from idunno.scheduler.leader.model_holders import ModelHolders
 from idunno.scheduler.leader.open_polls import OpenPolls
 from idunno.scheduler.leader.proposals import Proposals
+from idunno.scheduler.leader.report_groups import ReportGroups
 from idunno.scheduler.leader.request_counts import RequestCounts
 
 log = logging.getLogger("idunno.scheduler")
@@ -95,6 +96,7 @@ class SchedulerLeader:
         self.autoscaler = Autoscaler(cluster, self.dispatch, self.holders, self._now)
         self.counts = RequestCounts(cluster, self.proposals)
         self.cuts = JobCuts(cluster, self.dispatch, self.proposals)
+        self.reports = ReportGroups()
         self._polls = OpenPolls(cluster, term, self.dispatch, self.assigned)
         self._present = {record.node: (record.presence, record.boot) for record in cluster.machine.roster.nodes()}
         self._stopped = False

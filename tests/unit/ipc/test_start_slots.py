@@ -35,4 +35,4 @@ async def test_one_node_never_waits_for_itself():
 
 
 async def test_frozen_nodes_delay_the_others_for_a_limited_time():
-    assert max(await waits([node() for _ in range(SLOTS_MIN + 1)], 1_000)) == WAIT_S
+    assert max(await waits([node() for _ in range(SLOTS_MIN + 1)], 1_000)) == pytest.approx(WAIT_S, abs=1)
