@@ -124,7 +124,8 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     spec: DatasetSpec
     crashes: int = 0  # how many processes this sample has killed
     is_stage: bool = False  # the model's outputs are not those of the parts
-    is_hurried: bool = False  # a slow model gets a short check for interacting rows, and a split the full one
+    # If the copies have so many rows, a slow model gets a short check for interacting rows.
+    hurried_rows: float = float("inf")
 
 
 class Direct(msgspec.Struct, frozen=True, tag="direct"):

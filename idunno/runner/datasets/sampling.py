@@ -93,6 +93,7 @@ class Sampler:
         self._notes: list[str] = []
         self._plan: Plan | None = None
         self._probe = CostProbe()
+        self._is_hurried = False
         self._good: list[SplitReader] = []  # those that fit the types
 
     def run(self) -> Sampled:
@@ -142,6 +143,7 @@ class Sampler:
             raise self._errors[0]
         fixed: tuple[Types, list[str]] = self._tasks.in_thread(lambda: fix_types(list(readers.values()), spec.schema))
         types, self._notes = fixed
+        self._is_hurried = sum(reader.count() for reader in readers.values()) >= self._request.hurried_rows
         filled = sorted((pair for pair in readers.items() if pair[1].count()), key=lambda pair: -pair[1].count())
         for path, reader in (filled[crashes - 1 :: 2] or filled) if crashes else filled:
             if crashes:  # few rows, and other ones each time
@@ -150,7 +152,7 @@ class Sampler:
             if self._findings.form == "null" or self._probe.row_ns < SLOW_ROW_NS:
                 self._try(path, reader, types)
         if self._plan is not None and len(self._good) > 1 and not spec.per_file and self._model.policy.whole:
-            is_hurried = self._request.is_hurried and self._probe.row_ns > HURRIED_ROW_NS
+            is_hurried = self._is_hurried and self._probe.row_ns > HURRIED_ROW_NS
             policy = checked_across(self._model, self._policy(self._plan), spec, self._good, is_hurried=is_hurried)
             self._plan = plan_of(self._model, policy, spec, self._good[0])
         return types
@@ -168,9 +170,7 @@ class Sampler:
                 self._time_us(path, reader, self._plan, range(reader.count())[: max(1, rows)])
                 return
             count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
-            counted = plan_source(
-                self._model, count, reader, self._tasks.in_thread, is_hurried=self._request.is_hurried
-            )
+            counted = plan_source(self._model, count, reader, self._tasks.in_thread, is_hurried=self._is_hurried)
             plan = plan_of(self._model, self._policy(plans.decode(counted.plan)), spec, reader)
             self._probe = self._measure(path, reader, plan)
             self._plan = plan

@@ -129,7 +129,7 @@ def _warm_up(run: Run, inputs: Inputs, splits: int) -> None:
 async def _sample(
     run: Run, source: Source, inputs: Inputs, last: Manifest | None, run_sample: RunSample
 ) -> tuple[Sampled, RowCost]:
-    """Sample the input while workers start. The others do so once it has proved readable."""
+    """Sample the input while workers start. The others do so once some of it was copied."""
     failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
     files, guess = len(inputs.files), min(GUESSED_WORKERS, len(_workers(run)))
     # Only a large split can complete the check, and too late to spare another model's results.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import AsyncExitStack
@@ -17,7 +18,7 @@ from idunno.jobs.datasets.pieces import GROUPED, Layout, Piece, Span
 from idunno.jobs.datasets.sizing import RowCost
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.store import Entry
-from idunno.worker.datasets.source import Source
+from idunno.worker.datasets.source import SMALL_BYTES, Source
 
 TABLES: Final = 8
 FILES: Final = 36
@@ -49,18 +50,26 @@ async def sample(
 ) -> tuple[Sampled, RowCost]:
     """The input's types and a row's cost. Raises the first file's error if none is of use.
 
-    The Sample `is_hurried` if the input seems to have `hurried_rows`.
+    The sample is hurried (see Sample) if the input seems to have `hurried_rows`.
     """
+    hurried_per_byte = hurried_rows / max(1, sum(file.size for file in inputs.files))
+    first = list(islice(spread(inputs.files, failed), TABLES))
+    is_small = inputs.kind not in GROUPED and all(0 < file.size <= SMALL_BYTES for file in first)
+    if is_small and (result := await _sample_small(source, inputs, spec, first, run, hurried_per_byte)):
+        return result
+    outages_max = OUTAGES_MAX - 1 if is_small else OUTAGES_MAX  # that attempt may have met one
     files, errors = spread(inputs.files, failed), list[IdunnoError]()
     while True:
         async with AsyncExitStack() as stack:
             copies = _Copies(source, inputs, stack)
-            errors += await (copies.add_group(files) if inputs.kind in GROUPED else copies.add_tables(files, spec))
+            errors += await (
+                copies.add_group(files) if inputs.kind in GROUPED else copies.add_tables(files, spec, outages_max)
+            )
             if not copies.rows:
                 raise errors[0] if errors else InvalidArgument(f"{spec.input} has no rows: check the URL")
-            rows = copies.rows * sum(file.size for file in inputs.files) / max(1, copies.file_bytes)
+            is_hurried = copies.rows >= hurried_per_byte * copies.file_bytes
             try:
-                sampled = await run(Sample(copies.pieces, spec, is_hurried=rows >= hurried_rows))
+                sampled = await run(Sample(copies.pieces, spec, hurried_rows=0 if is_hurried else math.inf))
             except InvalidArgument as error:
                 if len(errors) > 1:  # three samples are enough
                     raise
@@ -69,6 +78,34 @@ async def sample(
                 continue
         file_bytes, fetched_bytes = (max(1, size) / copies.rows for size in (copies.file_bytes, copies.fetched_bytes))
         return sampled, RowCost(sampled.row_ns / 1e9, file_bytes, fetched_bytes, sampled.output_bytes)
+
+
+async def _sample_small(
+    source: Source, inputs: Inputs, spec: DatasetSpec, files: Sequence[Entry], run: RunSample, hurried_per_byte: float
+) -> tuple[Sampled, RowCost] | None:
+    """Sample whole tables while their rows are counted, which may first have to start a process.
+
+    None: one is bad or empty. The usual sample then replaces it, or reports the error.
+    """
+    size = sum(file.size for file in files)
+    pieces = {file: source.piece([file], inputs.partitions[folder_of(file.name)]) for file in files}
+    async with AsyncExitStack() as stack:
+        copies = _Copies(source, inputs, stack)
+        try:
+            for file, piece in pieces.items():
+                await copies.add([file], piece)
+        except IdunnoError:
+            return None
+        request = Sample(copies.pieces, spec, hurried_rows=hurried_per_byte * size)
+        counts = (source.layout(file, piece, is_sample=True) for file, piece in pieces.items())
+        sampled, *layouts = await asyncio.gather(run(request), *counts, return_exceptions=True)
+    rows = [sum(layout.rows) if isinstance(layout, Layout) else 0 for layout in layouts]
+    if not all(rows) or isinstance(sampled, InvalidArgument):
+        return None
+    if isinstance(sampled, BaseException):
+        raise sampled
+    assert isinstance(sampled, Sampled)
+    return sampled, RowCost(sampled.row_ns / 1e9, size / sum(rows), size / sum(rows), sampled.output_bytes)
 
 
 class _Copies:
@@ -86,7 +123,7 @@ class _Copies:
         errors = []
         for chosen in filter(None, (group, group[::2], group[1::2])):  # one half lacks a bad file
             try:
-                await self._copy(chosen, self._source.piece(chosen, {}))
+                await self.add(chosen, self._source.piece(chosen, {}))
             except IdunnoError as error:  # the file's own task reports it
                 errors.append(error)
             else:
@@ -95,7 +132,7 @@ class _Copies:
                 break
         return errors
 
-    async def add_tables(self, files: Iterator[Entry], spec: DatasetSpec) -> list[IdunnoError]:
+    async def add_tables(self, files: Iterator[Entry], spec: DatasetSpec, outages_max: int) -> list[IdunnoError]:
         errors = []
         for file in files:
             piece = self._source.piece([file], self._inputs.partitions[folder_of(file.name)])
@@ -105,7 +142,7 @@ class _Copies:
                     await self._add_table(file, piece, layout, spec)
             except IdunnoError as error:  # the file's own task reports it
                 errors.append(from_code(error.code, f"{file.name}: {error}"))
-                if sum(isinstance(one, Unavailable) for one in errors) == OUTAGES_MAX:
+                if sum(isinstance(one, Unavailable) for one in errors) == outages_max:
                     raise
             if len(self.pieces) == TABLES or (self._copied_bytes > BYTES and self._inputs.kind != "parquet"):
                 break
@@ -118,13 +155,13 @@ class _Copies:
         if self.pieces and self._inputs.kind == "parquet" and self._copied_bytes + size > BYTES:
             span, size = Span(0, 0), 0
             self.without_rows.append(file)
-        await self._copy([file], replace(piece, span=span))
+        await self.add([file], replace(piece, span=span))
         self._copied_bytes += size
         self.rows += sum(layout.rows)
         self.file_bytes += layout.text.end if layout.text else file.size
         self.fetched_bytes += sum(layout.sizes)
 
-    async def _copy(self, files: Sequence[Entry], piece: Piece) -> None:
+    async def add(self, files: Sequence[Entry], piece: Piece) -> None:
         path = await self._stack.enter_async_context(self._source.scratch.file())
         await self._source.copy(files, piece, path)
         self.pieces.append((self._source.scratch.disk.local_path(path), piece))
