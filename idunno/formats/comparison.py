@@ -98,7 +98,7 @@ def fails_spot_check(together: list[Any], run_apart: Callable[[], list[Any] | No
     code may on a column without a value, and then they show nothing.
     """
     apart = run_apart()
-    if apart is None or not Baseline(apart).differs_from(together):
+    if apart is None or apart == together or not Baseline(apart).differs_from(together):
         return False
     reruns = [row for _ in range(RERUNS) for row in run_apart() or ()]
     if len(reruns) < len(apart) * RERUNS:
