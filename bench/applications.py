@@ -11,7 +11,7 @@ bound     a bound of 20 ms, where every tenth request needs 50 ms
     python bench/applications.py requests
 
 The CPU time of chains and ensembles of table models, against the sum of their members' alone. It
-is that of the node and its processes, in the median of three rounds after one to warm up.
+is that of the node and its processes, in the cheapest of four runs: the first ones start processes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
@@ -161,17 +161,20 @@ def cpu_s(pid: int) -> float:
 
 def against_members(pid: int, what: str, work: Callable[[str], object]) -> None:
     """Print what the work costs for each application, and for its members."""
-    members = {f"app{number}": re.split("[ ,]", stages.split(":")[-1]) for number, stages in enumerate(OF_TABLES)}
-    rounds: dict[str, list[float]] = {name: [] for app, names in members.items() for name in (*names, app)}
-    for _ in range(4):
-        for name, times_s in rounds.items():
-            before_s = cpu_s(pid)
-            work(name)
-            times_s.append(cpu_s(pid) - before_s)
-    took_s = {name: statistics.median(times_s[1:]) for name, times_s in rounds.items()}
-    for stages, (app, names) in zip(OF_TABLES, members.items(), strict=True):
-        alone_s = sum(took_s[name] for name in names)
-        print(f"{what}, {stages}: {took_s[app]:.2f} s, members {alone_s:.2f} s, ratio {took_s[app] / alone_s:.2f}")
+
+    def once_s(name: str) -> float:
+        before_s = cpu_s(pid)
+        work(name)
+        return cpu_s(pid) - before_s
+
+    @cache
+    def least_s(name: str) -> float:
+        return min(once_s(name) for _ in range(4))
+
+    for number, stages in enumerate(OF_TABLES):
+        alone_s = sum(map(least_s, re.split("[ ,]", stages.split(":")[-1])))
+        took_s = least_s(f"app{number}")
+        print(f"{what}, {stages}: {took_s:.2f} s, members {alone_s:.2f} s, ratio {took_s / alone_s:.2f}", flush=True)
 
 
 def measure_costs(client: idunno.Cluster, pid: int, http: str, folder: Path, sizes: list[int]) -> None:
