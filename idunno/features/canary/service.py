@@ -38,7 +38,6 @@ from idunno.scheduler.api.canary import (
     decode_rule,
 )
 from idunno.wire.calls import Actor, Call, Method, Role, left_s
-from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
 
@@ -153,10 +152,7 @@ class CanaryService:
     async def _gather(self, model: str, version: int) -> tuple[list[Sample], list[str]]:
         """The samples of the present nodes, and the names of those that sent none."""
         roster = self._node.machine.roster
-        samples, silent = await ask_all(
-            roster.present_nodes(),
-            lambda node: self._node.peers.to(node).call(PAIRS, GetCanary(model), timeout_s=ASK_S),
-        )
+        samples, silent = await self._node.call_all(roster.present_nodes(), PAIRS, GetCanary(model), timeout_s=ASK_S)
         return [sample for sample in samples.values() if sample.version == version], list(map(roster.name, silent))
 
 

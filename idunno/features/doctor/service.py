@@ -7,8 +7,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Final
 
 import msgspec
 
@@ -35,8 +35,6 @@ DATAGRAMS: Final = 3
 DATAGRAM_PAUSE_S: Final = 0.05
 LISTEN_S: Final = 3.0
 STEP_S: Final = 10.0
-
-T = TypeVar("T")
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -157,16 +155,10 @@ class DoctorService:
         names = {member.node: member.name for member in members}
         # Members that count as failed are called too: a blocked link may be the reason.
         step = Step(self._node.random_bytes(NONCE_BYTES), list(names))
-        silent: dict[NodeId, IdunnoError] = {}
-
-        async def each(nodes: Sequence[NodeId], send: Callable[[NodeId], Awaitable[T]]) -> dict[NodeId, T]:
-            responses, errors = await ask_all(nodes, send)
-            silent.update(errors)
-            return responses
-
-        clocks = await each(list(names), lambda node: self._clock(node, step))
-        tried = await each(list(clocks), lambda node: self._node.peers.to(node).call(TRY_LINKS, step, timeout_s=STEP_S))
-        examined = await each(list(tried), lambda node: self._node.peers.to(node).call(EXAMINE, step, timeout_s=STEP_S))
+        clocks, not_listening = await ask_all(names, lambda node: self._clock(node, step))
+        tried, not_tried = await self._node.call_all(clocks, TRY_LINKS, step, timeout_s=STEP_S)
+        examined, not_examined = await self._node.call_all(tried, EXAMINE, step, timeout_s=STEP_S)
+        silent = not_listening | not_tried | not_examined
         links = [
             Link(names[source], names[target], address, why, source in examined[target].heard)
             for source, response in tried.items()

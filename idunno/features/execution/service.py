@@ -7,7 +7,6 @@ from idunno.models.hosted.execution import merged
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import ByVersion
 from idunno.wire.calls import Call, Method, Role
-from idunno.wire.fan_out import ask_all
 
 OWN_PARTS: Final = Method("model.own-parts", ByVersion, ModelParts, Role.NODE)
 ASK_S: Final = 1.0
@@ -21,7 +20,7 @@ def serve_parts(node: NodeContext) -> None:
     async def of_all(call: Call[ByVersion]) -> ModelParts:
         record = node.machine.registry.version(call.request.model, call.request.version)
         nodes = [worker.node for worker in record.workers] if record else []
-        sent, errors = await ask_all(nodes, lambda to: node.peers.to(to).call(OWN_PARTS, call.request, timeout_s=ASK_S))
+        sent, errors = await node.call_all(nodes, OWN_PARTS, call.request, timeout_s=ASK_S)
         return ModelParts(merged(part for one in sent.values() for part in one.parts), is_complete=not errors)
 
     node.server.register(OWN_PARTS, own)

@@ -14,7 +14,6 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.api import Member, active
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role
-from idunno.wire.fan_out import ask_all
 
 TIMEOUT_S: Final = 0.3
 KEPT_S: Final = 30.0
@@ -41,9 +40,11 @@ class HttpAddresses:
         """The members, with their addresses for HTTP."""
         now_s, shown = asyncio.get_running_loop().time(), active(members)
         self._cache = {node: entry for node, entry in self._cache.items() if node in shown and entry[1] > now_s}
-        responses, silent = await ask_all(
+        responses, silent = await self._node.call_all(
             (node for node in shown if node not in self._cache and node != self._node.id),
-            lambda node: self._node.peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=TIMEOUT_S),
+            HTTP_ADDRESSES,
+            Empty(),
+            timeout_s=TIMEOUT_S,
         )
         self._cache |= {node: (response, now_s + KEPT_S) for node, response in responses.items()}
         self._cache |= dict.fromkeys(silent, (Addresses([]), now_s + KEPT_S))

@@ -12,7 +12,6 @@ from idunno.node.gateway.predictions import GatewayRpcs
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import APPLICATION_STATS, ApplicationStats, ByApplication, VariantStats
 from idunno.wire.calls import Call, Method, Role, left_s
-from idunno.wire.fan_out import ask_all
 
 OWN_STATS: Final = Method("application.own-figures", ByApplication, ApplicationStats, Role.NODE, provisional=True)
 TIMEOUT_S: Final = 2.0
@@ -44,10 +43,7 @@ class AllStats:
 
     async def _total(self, call: Call[ByApplication]) -> ApplicationStats:
         roster = self._node.machine.roster
-        stats, silent = await ask_all(
-            roster.present_nodes(),
-            lambda node: self._node.peers.to(node).call(OWN_STATS, call.request, timeout_s=TIMEOUT_S),
-        )
+        stats, silent = await self._node.call_all(roster.present_nodes(), OWN_STATS, call.request, timeout_s=TIMEOUT_S)
         return _sum([*stats.values(), ApplicationStats(unreachable=list(map(roster.name, silent)))])
 
 

@@ -12,7 +12,6 @@ from typing import Final
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import Call, Empty, Method, Role, left_s
-from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.gateway")
 
@@ -30,9 +29,7 @@ class RouteUpdates:
 
     async def _spread(self, call: Call[Empty]) -> Empty:
         roster = (await self._node.cluster.read(left_s(call))).roster
-        _, silent = await ask_all(
-            roster.present_nodes(), lambda node: self._node.peers.to(node).call(SYNC_ROUTES, Empty(), timeout_s=HEAR_S)
-        )
+        _, silent = await self._node.call_all(roster.present_nodes(), SYNC_ROUTES, Empty(), timeout_s=HEAR_S)
         for node, error in silent.items():
             log.info("node will get a route change later", extra={"member": roster.name(node), "error": str(error)})
         return Empty()

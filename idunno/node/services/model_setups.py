@@ -13,7 +13,6 @@ from idunno.scheduler.api.applications import ByVersion
 from idunno.scheduler.api.calls import ByModel
 from idunno.scheduler.api.setup import RESTART, SETUP, AskSetup, Restarted, Setup
 from idunno.wire.calls import Call, Empty, Method, Role, left_s
-from idunno.wire.fan_out import ask_all
 from idunno.worker.proofs import Proofs
 
 ASKED_MAX: Final = 100
@@ -39,9 +38,7 @@ class ModelSetups:
         nodes = [worker.node for worker in record.workers if worker.state == "assigned"] if record else []
         request = AskSetup(model, version, own=True)
         # The state of the model reports a lost worker.
-        setups, _ = await ask_all(
-            nodes[:ASKED_MAX], lambda node: self._node.peers.to(node).call(SETUP, request, timeout_s=ASK_S)
-        )
+        setups, _ = await self._node.call_all(nodes[:ASKED_MAX], SETUP, request, timeout_s=ASK_S)
         return Setup({name: step for setup in setups.values() for name, step in setup.steps.items()})
 
     async def _restart(self, call: Call[ByModel]) -> Restarted:

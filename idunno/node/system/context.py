@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from idunno.base.disk import Disk
+from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.applier import Applier
@@ -15,7 +16,8 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.membership.core.messages import MemberView
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import Peers
+from idunno.wire.calls import A, Method, Peers, Q
+from idunno.wire.fan_out import ask_all
 from idunno.wire.server import Server
 from idunno.worker.hosting.channels import ProcessChannels
 
@@ -46,3 +48,9 @@ class NodeContext:
     def now_s(self) -> float:
         """State machine time, in seconds."""
         return self.now_ms() / 1000
+
+    async def call_all(
+        self, nodes: Iterable[NodeId], method: Method[Q, A], request: Q, *, timeout_s: float
+    ) -> tuple[dict[NodeId, A], dict[NodeId, IdunnoError]]:
+        """Send the same request to these nodes at once. Returns their responses, and the errors."""
+        return await ask_all(nodes, lambda node: self.peers.to(node).call(method, request, timeout_s=timeout_s))

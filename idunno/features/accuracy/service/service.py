@@ -37,7 +37,6 @@ from idunno.node.gateway.serving import Serving
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, Empty, Method, Role, left_s, send_all
-from idunno.wire.fan_out import ask_all
 from idunno.wire.http_keys import is_limited
 
 log = logging.getLogger("idunno.node")
@@ -166,9 +165,7 @@ class AccuracyService:
             # A stopped node has stored everything. A failed one may be back, and serve requests,
             # before the roster says so.
             nodes = {one.node: one.name for one in self._node.machine.roster.nodes() if one.presence != "stopped"}
-            _, silent = await ask_all(
-                nodes, lambda node: self._node.peers.to(node).call(FLUSH, ByModel(model), timeout_s=FLUSH_S)
-            )
+            _, silent = await self._node.call_all(nodes, FLUSH, ByModel(model), timeout_s=FLUSH_S)
             unreachable = [nodes[node] for node in silent]
             await self._node.cluster.read(left_s(call))
         below, after_ms = folder(model, state, PREDICTIONS), self._closed_ms(state, REQUESTS)

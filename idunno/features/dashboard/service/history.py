@@ -10,20 +10,18 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Final
 
 import msgspec
 
 from idunno.base.errors import IdunnoError, NotFound, NotReady
-from idunno.base.ids import Index, NodeId
+from idunno.base.ids import Index
 from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.schema.effects import Effect, TaskCompleted
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, Day, Traffic, together
 from idunno.gateway.inference.core.stats import Counts
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
-from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
 
@@ -113,8 +111,8 @@ class History:
         for step, owing in self.day.due([one.id for one in others], self._node.now_s()).items():
             asked = [node for node in active(others) if node in owing]
             if asked or step not in self.day.others:
-                parts, _ = await ask_all(asked, partial(self._ask, Step(step)))  # silent nodes still owe it
-                self.day.reported(step, parts)
+                parts, _ = await self._node.call_all(asked, STEP, Step(step), timeout_s=TIMEOUT_S)
+                self.day.reported(step, parts)  # silent nodes still owe it
                 self._is_dirty = True
 
     async def save(self) -> None:
@@ -133,9 +131,6 @@ class History:
         except (IdunnoError, msgspec.DecodeError) as error:
             log.warning("history cannot be read, and is reset", extra={"error": str(error)})
         self._is_read = True
-
-    async def _ask(self, step: Step, node: NodeId) -> Traffic:
-        return await self._node.peers.to(node).call(STEP, step, timeout_s=TIMEOUT_S)
 
     async def _step(self, call: Call[Step]) -> Traffic:
         if not self._is_read:

@@ -17,7 +17,6 @@ from idunno.features.gpus.core.steps import Step, step_in
 from idunno.models.hosted.devices import Gpu
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role
-from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.runner import RunnerFactory
 
 
@@ -46,11 +45,9 @@ class GpuChecks:
     async def _check_all(self, call: Call[CheckGpus]) -> Findings:
         # So that a silent node, which `cluster.check` reports, does not take the time of a check.
         alive = [member.node for member in self._node.members() if member.is_alive]
-        asked, _ = await ask_all(alive, lambda node: self._node.peers.to(node).call(OPTED_IN, Empty(), timeout_s=ASK_S))
+        asked, _ = await self._node.call_all(alive, OPTED_IN, Empty(), timeout_s=ASK_S)
         names = {node: response.name for node, response in asked.items() if response.name}
-        responses, errors = await ask_all(
-            names, lambda node: self._node.peers.to(node).call(CHECK_OWN, Empty(), timeout_s=CHECK_S)
-        )
+        responses, errors = await self._node.call_all(names, CHECK_OWN, Empty(), timeout_s=CHECK_S)
         unchecked = [
             Finding("gpus", "warning", f"they were not checked: {error}", "see the other findings", names[node])
             for node, error in errors.items()

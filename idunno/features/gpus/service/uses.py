@@ -8,7 +8,6 @@ from typing import Final
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices, Devices
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
-from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.host import ModelHost
 
 OWN_DEVICE: Final = Method("model.own-device", AskDevices, Devices, Role.NODE)
@@ -27,9 +26,7 @@ class DeviceUses:
         record = self._node.machine.registry.version(call.request.model, call.request.version)
         nodes = [worker.node for worker in record.workers] if record else []
         # The state of the model reports a lost worker.
-        responses, _ = await ask_all(
-            nodes, lambda node: self._node.peers.to(node).call(OWN_DEVICE, call.request, timeout_s=ASK_S)
-        )
+        responses, _ = await self._node.call_all(nodes, OWN_DEVICE, call.request, timeout_s=ASK_S)
         return Devices({name: use for response in responses.values() for name, use in response.by_worker.items()})
 
     async def _own(self, call: Call[AskDevices]) -> Devices:

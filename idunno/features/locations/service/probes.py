@@ -21,7 +21,6 @@ from idunno.features.locations.api import Location, LocationCheck
 from idunno.jobs.store import ABSENT, Entry, External, Store, staged_name
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
-from idunno.wire.fan_out import ask_all
 
 STEP_S: Final = 25.0
 """S3's own error comes after 20 s. Two steps fit into CHECK_S."""
@@ -79,9 +78,7 @@ class Probes:
 
     async def _ask(self, nodes: list[NodeId], probe: Probe) -> dict[NodeId, str]:
         """The problems of other nodes."""
-        responses, errors = await ask_all(
-            nodes, lambda node: self._node.peers.to(node).call(PROBE, probe, timeout_s=STEP_S + 3)
-        )
+        responses, errors = await self._node.call_all(nodes, PROBE, probe, timeout_s=STEP_S + 3)
         async with _step(probe.location.url):
             changed = await self._unseen(probe.location.url, probe.files)  # by other programs
         problems = {node: str(error) for node, error in errors.items()}

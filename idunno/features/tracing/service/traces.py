@@ -26,7 +26,6 @@ from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.handlers.jobs import visible
 from idunno.wire.calls import A, Actor, Call, Empty, Method, Q, Role, left_s
-from idunno.wire.fan_out import ask_all
 from idunno.worker.core.task_times import TaskTimes
 
 TIMEOUT_S: Final = 3.0
@@ -261,8 +260,6 @@ class TraceService:
         members = [member for member in self._node.members() if member.state != "left" and member.name not in silent]
         silent |= {member.name: member.state for member in members if not member.is_alive}
         names = {member.node: member.name for member in members if member.is_alive}
-        responses, errors = await ask_all(
-            names, lambda node: self._node.peers.to(node).call(method, request, timeout_s=TIMEOUT_S)
-        )
+        responses, errors = await self._node.call_all(names, method, request, timeout_s=TIMEOUT_S)
         silent |= {names[node]: str(error)[:200] for node, error in errors.items()}
         return list(responses.values())
