@@ -63,6 +63,8 @@ class Node(AdminParts):
         """Whether the start failed because this node runs elsewhere."""
         self._seed = seed
         self._tasks = Tasks()
+        self._leader_tasks = Tasks()
+        self._may_lead = True
         self._members: set[NodeId] = set()
         self._led: NodeId | None = None  # the last leader that this node heard of
         self._to_stop = StopSteps()
@@ -128,28 +130,21 @@ class Node(AdminParts):
             await self.serving.start()
         if self.requests is not None:
             self._to_stop.add("durable requests", self.requests.stop)
-        if self.batches is not None:
-            self._to_stop.add("batches", self.batches.stop)
+        self._to_stop.add("batches and canary rules", self._end_leader_tasks)
         if self.accuracy is not None:
-            self.accuracy.start()
-            self._to_stop.add("accuracy", self.accuracy.stop)
-        if self.canaries is not None:
-            self._to_stop.add("canary rules", self.canaries.stop)
+            self.accuracy.start(self._tasks_of("accuracy"))
         if self.dashboard is not None:
             self.dashboard.start()
             self._to_stop.add("dashboard", self.dashboard.stop)
         self._to_stop.add("locations", self.locations.stop)
         self._to_stop.add("datasets", self.datasets.stop)
-        self.secret_keys.start()
-        self._to_stop.add("keys of secrets", self.secret_keys.stop)
+        self.secret_keys.start(self._tasks_of("keys of secrets"))
         await self.notifier.start()
         self._to_stop.add("notifier", self.notifier.tasks.end)
         await self.agent.start()
         self.agent.background.begin(self.proofs.check_for_ever(), "proofs of models")
-        self.health.start(None if self.dashboard is None else self.dashboard.drift_tracker)
-        self._to_stop.add("health", self.health.stop)
-        self.schedules.start()
-        self._to_stop.add("schedules", self.schedules.stop)
+        self.health.start(self._tasks_of("health"), None if self.dashboard is None else self.dashboard.drift_tracker)
+        self.schedules.start(self._tasks_of("schedules"))
         self.user_code.start()
         self._to_stop.add("trainings", self.user_code.stop)
         if self.streams is not None:
@@ -208,6 +203,16 @@ class Node(AdminParts):
             await steps.take("agent", self.agent.stop(0.0))
         await steps.take_all()
         return not steps.late
+
+    def _tasks_of(self, part: str) -> Tasks:
+        """A group for the background tasks of a part, which ends in its turn when the node stops."""
+        tasks = Tasks()
+        self._to_stop.add(part, tasks.end)
+        return tasks
+
+    async def _end_leader_tasks(self) -> None:
+        self._may_lead = False
+        await self._leader_tasks.end()
 
     async def _end_work(self) -> None:
         """The snapshot is taken in the time that running tasks have to finish."""
@@ -303,10 +308,10 @@ class Node(AdminParts):
         self.scheduler.role_changed(is_leader, term)
         if self.requests is not None:
             self.requests.role_changed(is_leader)
-        if self.batches is not None:
-            self.batches.role_changed(is_leader)
-        if self.canaries is not None:
-            self.canaries.role_changed(is_leader)
+        self._leader_tasks.cancel()
+        for name, service in (("batches", self.batches), ("canary rules", self.canaries)):
+            if is_leader and self._may_lead and service is not None:
+                self._leader_tasks.begin(service.lead(), name)
 
     def _leader_changed(self, leader: NodeId | None, term: Term) -> None:
         log.info("leader changed", extra={"leader": self.known.name(leader) if leader else None, "term": term})

@@ -17,7 +17,6 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, NotFound
-from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CancelJob, Command, ForgetJob, RemoveOrphan, SubmitJob
 from idunno.coordinator.state_machine.schema.records import JobRecord
@@ -54,7 +53,6 @@ class BatchService:
 
     def __init__(self, node: NodeContext) -> None:
         self._node, self._me = node, Actor(node.id, Role.NODE)
-        self._tasks, self._is_stopped = Tasks(), False
         node.server.register(api.ADD_FILE, self.add_file)
         node.server.register(api.GET_FILE, self.get_file)
         node.server.register(api.FILES, self.files)
@@ -217,16 +215,8 @@ class BatchService:
 
     # -- the leader --------------------------------------------------------------------------------
 
-    def role_changed(self, is_leader: bool) -> None:
-        self._tasks.cancel()
-        if is_leader and not self._is_stopped:
-            self._tasks.begin(self._lead(), "batches")
-
-    async def stop(self) -> None:
-        self._is_stopped = True
-        await self._tasks.end()
-
-    async def _lead(self) -> None:
+    async def lead(self) -> None:
+        """Expire batches periodically. The node runs this while it leads."""
         for number in count():
             await asyncio.sleep(LOOK_S)
             try:

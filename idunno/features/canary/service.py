@@ -14,7 +14,6 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, PermissionDenied
-from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -56,7 +55,6 @@ class CanaryService:
 
     def __init__(self, node: NodeContext, take: Callable[[str, float], Awaitable[Sample]]) -> None:
         self._node, self._take = node, take
-        self._tasks, self._is_stopped = Tasks(), False
         node.server.register(CANARY, self._canary)
         node.server.register(PAIRS, self._pairs)
 
@@ -80,16 +78,8 @@ class CanaryService:
 
     # -- the leader --------------------------------------------------------------------------------
 
-    def role_changed(self, is_leader: bool) -> None:
-        self._tasks.cancel()
-        if is_leader and not self._is_stopped:
-            self._tasks.begin(self._lead(), "canary rules")
-
-    async def stop(self) -> None:
-        self._is_stopped = True
-        await self._tasks.end()
-
-    async def _lead(self) -> None:
+    async def lead(self) -> None:
+        """Judge the canaries in rounds. The node runs this while it leads."""
         turns = asyncio.Semaphore(MODELS_AT_ONCE)
 
         async def judge(model: str) -> None:

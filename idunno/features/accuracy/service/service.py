@@ -58,7 +58,7 @@ class AccuracyService:
         self._node, self._serving = node, serving
         self._store = Store(node.cluster, node.files, node.offload, node.rng)
         self._writer = SegmentWriter(self._store, node.now_ms)
-        self._changed, self._tasks = asyncio.Event(), Tasks()
+        self._changed = asyncio.Event()
         serving.gateway.on_kept = self._writer.add
         node.applier.subscribe(self._follow, VersionMade, FileDeleted, RosterChanged)
         node.server.register(api.TRACK, self._track)
@@ -69,16 +69,13 @@ class AccuracyService:
         node.server.register(api.SCORE, self._score)
         node.server.register(FLUSH, self._flush)
 
-    def start(self) -> None:
-        self._tasks.begin(self._writer.run(), "kept predictions")
-        self._tasks.begin(self._keep_expiring(), "expiry of predictions")
+    def start(self, tasks: Tasks) -> None:
+        tasks.begin(self._writer.run(), "kept predictions")
+        tasks.begin(self._keep_expiring(), "expiry of predictions")
 
     async def drain(self) -> None:
         """Store what the gateway has sent before it ended. Raises IdunnoError."""
         await self._writer.save()
-
-    async def stop(self) -> None:
-        await self._tasks.end()
 
     async def report(self, model: str) -> Accuracy:
         """Raises IdunnoError."""

@@ -44,18 +44,14 @@ class HealthExchange:
         self._node, self._own = node, own
         self._listed: list[Attention] = []
         self._stale_at = 0.0
-        self._tasks = Tasks()
         # Of the last round that this node has led. A key is a node with its boot number.
         self._term = -1
         self._reports: dict[tuple[NodeId, int], Report] = {}
         self._has_news = True
         node.server.register(REPORT, self._report)
 
-    def start(self, drift: DriftTracker | None) -> None:
-        self._tasks.begin(self._run(drift), "health")
-
-    async def stop(self) -> None:
-        await self._tasks.end()
+    def start(self, tasks: Tasks, drift: DriftTracker | None) -> None:
+        tasks.begin(self._run(tasks, drift), "health")
 
     @property
     def is_complete(self) -> bool:
@@ -77,13 +73,13 @@ class HealthExchange:
                 report = self._reports.get((member.node, member.boot)) if self.is_complete else None
                 yield from [f"{member.name} has not reported its health yet"] if report is None else report.awaited
 
-    async def _run(self, drift: DriftTracker | None) -> None:
+    async def _run(self, tasks: Tasks, drift: DriftTracker | None) -> None:
         while True:
             await self._own.refresh()
             if self._node.driver.is_leader:
                 await self._gather(drift)
                 if drift is not None and drift.is_due():
-                    self._tasks.begin(drift.poll(), "drift")
+                    tasks.begin(drift.poll(), "drift")
             await asyncio.sleep(until_beat_s(ROUND_S))
 
     async def _gather(self, drift: DriftTracker | None) -> None:

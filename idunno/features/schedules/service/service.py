@@ -48,7 +48,6 @@ class ScheduleService:
         self._launcher = Launcher(node, self._records, datasets)
         self._watcher = Watcher(node, self._records, self._launcher)
         self._adding = asyncio.Lock()  # a new schedule is counted with the others
-        self._tasks = Tasks()
         node.server.register(api.ADD_SCHEDULE, self._add)
         node.server.register(api.SCHEDULES, self._list)
         node.server.register(api.RUN_SCHEDULE, self._run)
@@ -57,11 +56,8 @@ class ScheduleService:
         node.server.register(api.ACCEPT_SCHEDULE, self._accept)
         node.server.register(api.REMOVE_SCHEDULE, self._remove)
 
-    def start(self) -> None:
-        self._tasks.begin(self._watcher.run(), "schedules")
-
-    async def stop(self) -> None:
-        await self._tasks.end()
+    def start(self, tasks: Tasks) -> None:
+        tasks.begin(self._watcher.run(), "schedules")
 
     def overview(self) -> list[ScheduleInfo]:
         """The schedules of all users, as this node knows them. It needs no quorum."""

@@ -48,14 +48,10 @@ class KeyRing:
         self._writing, self._creating = asyncio.Lock(), asyncio.Lock()
         self.may_lack = asyncio.Event()
         """Set it when secrets or nodes have changed."""
-        self._tasks = Tasks()
         node.server.register(EXCHANGE_KEYS, self._on_exchange)
 
-    def start(self) -> None:
-        self._tasks.begin(self._fetch_for_ever(), "keys of secrets")
-
-    async def stop(self) -> None:
-        await self._tasks.end()
+    def start(self, tasks: Tasks) -> None:
+        tasks.begin(self._fetch_for_ever(), "keys of secrets")
 
     async def key_of(self, sealed: bytes) -> bytes | None:
         """None: no reachable node has it. Raises DiskFailed."""

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from idunno.base import tasks
 from idunno.base.errors import Unavailable
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
@@ -63,9 +64,9 @@ class Cluster:
     async def lead(self, rounds, actor=ALICE):
         """A new leader judges so many rounds. Returns the report."""
         service = CanaryService(node_context(id=N1, cluster=self, peers=self, server=self, rng=random.Random(1)), None)
-        service.role_changed(True)
+        leading = tasks.begin(service.lead(), "canary rules")
         await asyncio.sleep((rounds + 0.5) * ROUND_S)
-        await service.stop()
+        await tasks.end(leading)
         call = SimpleNamespace(request=GetCanary("digits"), actor=actor, remaining_s=lambda: 10.0)
         return (await self.handlers[CANARY.name](call)).report
 

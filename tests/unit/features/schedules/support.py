@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import msgspec
 from blake3 import blake3
 
+from idunno.base.tasks import Tasks
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset, SubmitDataset
@@ -35,6 +36,7 @@ class Node:
         self.calls = 0
         self.freezes_at = None  # half a call: before or after its effect
         self.frozen, self.thawed = asyncio.Event(), asyncio.Event()
+        self.tasks = Tasks()
         self.service = ScheduleService(
             node_context(id=me, cluster=self, applier=cluster.applier, server=self, files=self, now_ms=cluster.time_ms),
             datasets=self,
@@ -163,9 +165,9 @@ async def running():
     cluster = Cluster.newest()
     cluster.begin()
     for node in cluster.nodes:
-        node.service.start()
+        node.service.start(node.tasks)
     try:
         yield cluster
     finally:
         for node in cluster.nodes:
-            await node.service.stop()
+            await node.tasks.end()

@@ -93,7 +93,7 @@ async def test_each_time_runs_once_wherever_the_leader_freezes_or_dies(monkeypat
                 break
             new.follow(new)
             if away_s is None:
-                await old.service.stop()
+                await old.tasks.end()
             else:  # it goes on as if it still led
                 await asyncio.sleep(away_s)
                 old.thawed.set()
@@ -143,7 +143,7 @@ async def test_a_reused_name_inherits_nothing():
     async with running() as cluster:
         await cluster.add()
         await cluster.at(15)
-        await cluster.leader.service.stop()  # so the old runs stay
+        await cluster.leader.tasks.end()  # so the old runs stay
         await cluster.call(REMOVE_SCHEDULE)
         info = await cluster.add(actor=BOB)
         assert (info.owner, info.job, info.last_run) == ("bob", "", None)
