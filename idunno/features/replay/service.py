@@ -94,15 +94,7 @@ class ReplayService:
                 signature = await StoredSignature(self._node.files, model, serving.version, serving.files).read()
         except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
-        return Replayer(
-            serving.version,
-            signature,
-            records,
-            silent,
-            is_strict=new.strict,
-            must_answer=new.must_answer,
-            has_network=bool(new.access.ports),
-        )
+        return Replayer(new, serving.version, signature, records, silent)
 
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
         """The version's records, and the nodes that may have more but did not send them."""
@@ -188,22 +180,13 @@ def _now_s() -> float:
 
 
 class Replayer:
-    """Implements PendingReplay. `old`: the serving version's signature. `silent`: the nodes that
-    did not send their records."""
+    """The PendingReplay of `version`. `old`: the serving version's signature. `silent`: the nodes
+    that did not send their records."""
 
     def __init__(
-        self,
-        against: int,
-        old: Signature | None,
-        records: list[Record],
-        silent: list[str],
-        *,
-        is_strict: bool,
-        must_answer: bool = False,
-        has_network: bool = False,
+        self, version: ModelRecord, against: int, old: Signature | None, records: list[Record], silent: list[str]
     ) -> None:
-        self._old, self._is_strict, self._errors = old, is_strict, Counter[str]()
-        self._must_answer, self._has_network = must_answer, has_network
+        self._version, self._old, self._errors = version, old, Counter[str]()
         self._records = [record for record in records if record.rows]
         self.has_rows, why = bool(self._records), ""
         if silent:
@@ -215,7 +198,7 @@ class Replayer:
         self._result = api.Replay(against, incomplete="" if self.has_rows else _shortened(why))
 
     async def run(self, runner: Runner, new: Signature | None) -> None:
-        if self._has_network and (new is None or not new.route):
+        if self._version.access.ports and (new is None or not new.route):
             self._result = replace(self._result, incomplete="it has a network, so a row may have effects")
             return
         if self._old is not None and self._old.image is not None and (new is None or new.image != self._old.image):
@@ -263,9 +246,9 @@ class Replayer:
         )
         if self._errors[SANDBOX] and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
-        if self._is_strict and not result.passed:
+        if self._version.strict and not result.passed:
             raise VersionRefused(f"--{STRICT_REFUSAL}: it {in_words(result)}")
-        if self._must_answer and fails_all(result):
+        if self._version.must_answer and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}{ANSWERS_NONE}")
         return api.encode(result)
 

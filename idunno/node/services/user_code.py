@@ -54,7 +54,7 @@ class UserCode:
                 sandboxes, node.files, machine, bytes_max=bytes_max, model_network=config.model_network
             )
             records = Records(node.files, machine)
-            attempts = Attempts(sandboxes, environments, node.files, machine, cores=cores)
+            attempts = Attempts(node, sandboxes, environments, cores=cores)
             self._trainers = [
                 Trainer(
                     node, records, attempts, prefix=prefix, eligible=self._eligible, takes=environments.takes_code_of

@@ -11,11 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 from idunno.coordinator.api import Attention, StatusResponse
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.effects import JobChanged, TaskCompleted
 from idunno.features.dashboard.api import METRICS, METRICS_MODELS_MAX, Metric, Metrics
 from idunno.features.dashboard.service.datasets import DatasetCounters, seconds_of
+from idunno.features.dashboard.service.history import History
 from idunno.features.health.core import merged
 from idunno.features.schedules.api import ScheduleInfo
+from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.services.attention import shortened
+from idunno.node.services.status import StatusService
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.state.views import model_info
 from idunno.wire.calls import Call, Empty
@@ -31,32 +35,30 @@ STALL_MS: Final = 100
 
 
 class NodeMetrics:
-    """Serves this node's metrics. `blocks`: the blocks on this node. `queries`: the job rows that
-    it has processed. `gossip`: the counters of the failure detector."""
+    """Serves this node's metrics. `blocks`: the blocks on this node. `gossip`: the counters of the
+    failure detector."""
 
     def __init__(
         self,
         node: NodeContext,
         platform: Platform,
+        statuses: StatusService,
+        history: History,
+        schedules: ScheduleService,
         *,
-        status: Callable[[], StatusResponse],
-        job_rates: Callable[[], Mapping[str, float]],
         blocks: Callable[[], int],
-        queries: Callable[[], int],
         usage: Callable[[], Mapping[str, ModelUsage]],
         gossip: Callable[[], Mapping[str, int]],
-        datasets: DatasetCounters,
-        schedules: Callable[[], Sequence[ScheduleInfo]],
     ) -> None:
-        self._node, self._platform, self._status, self._job_rates = node, platform, status, job_rates
-        self._blocks, self._queries, self._usage, self._gossip = blocks, queries, usage, gossip
-        self._datasets = datasets
-        self._schedules = schedules
+        self._node, self._platform, self._statuses, self._history = node, platform, statuses, history
+        self._schedules, self._blocks, self._usage, self._gossip = schedules, blocks, usage, gossip
+        self._datasets = DatasetCounters(node.machine, platform.now_ms())
+        node.applier.subscribe(self._datasets.follow, JobChanged, TaskCompleted)
         node.server.register(METRICS, self._metrics)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
         platform, space = self._platform, await self._platform.disk.space()
-        status, gossip = self._status(), self._gossip()
+        status, gossip = self._statuses.own_status(every_problem=True), self._gossip()
         stalls = sum(count for bound, count in status.loop_late.items() if float(bound) > STALL_MS)
         usage = sorted(self._usage().items(), key=lambda pair: (-pair[1].restarts, -pair[1].memory_bytes))
         memory = {model: used.memory_bytes for model, used in usage[:METRICS_MODELS_MAX]}
@@ -71,7 +73,7 @@ class NodeMetrics:
             _gauge("model_processes", "Model processes on this node.", len(list(platform.channels))),
             _by("model", memory, "model_memory_bytes", "Memory of the model's processes on this node.", memory),
             _by("model", restarts, "model_restarts_total", "Its processes that crashed or were killed.", restarts),
-            _counter("worker_queries_total", "Job rows processed by this node.", self._queries()),
+            _counter("worker_queries_total", "Job rows processed by this node.", self._history.queries),
             _counter("loop_stalls_total", f"Timers that were over {STALL_MS} ms late.", stalls),
             _counter(
                 "suspicions_refuted_total", "False suspicions that this node has refuted.", gossip.get("refuted", 0)
@@ -82,9 +84,9 @@ class NodeMetrics:
                 *own,
                 *of_cluster(status),
                 *of_streams(status),
-                *of_models(self._node.machine, self._job_rates()),
+                *of_models(self._node.machine, self._statuses.job_rates()),
                 *of_datasets(self._node.machine, self._datasets),
-                *of_schedules(self._schedules()),
+                *of_schedules(self._schedules.overview()),
             ]
         )
 

@@ -2,13 +2,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
 from typing import TYPE_CHECKING
 
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import Member
-from idunno.coordinator.state_machine.schema.effects import JobChanged, TaskCompleted
-from idunno.features.dashboard.service.datasets import DatasetCounters
+from idunno.coordinator.state_machine.schema.effects import TaskCompleted
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.metrics import NodeMetrics
 from idunno.features.dashboard.service.sign_in import SignInService
@@ -16,12 +14,10 @@ from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import VitalsService
 from idunno.features.drift.service import DriftService
 from idunno.features.health.service.drift import DriftTracker
-from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.gateway.serving import Serving
 from idunno.node.services.status import StatusService
 from idunno.node.system.context import NodeContext
-from idunno.sdfs.client.file_client import FileClient
 from idunno.worker.core.task_times import TaskTimes
 from idunno.worker.hosting.loads import ModelUsage
 
@@ -43,13 +39,10 @@ class DashboardService:
         usage: Callable[[], dict[str, ModelUsage]],
         blocks: Callable[[], int],
         gossip: Callable[[], Mapping[str, int]],
-        schedules: ScheduleService | None = None,
+        schedules: ScheduleService,
     ) -> None:
         def members() -> list[Member]:
             return statuses.own_members().members
-
-        def overview() -> list[ScheduleInfo]:
-            return schedules.overview() if schedules else []
 
         self._tasks = Tasks()
         self._drift = DriftService(node, members=members)
@@ -59,24 +52,10 @@ class DashboardService:
         differences = self.drift_tracker = DriftTracker(node.machine, self._drift.of_cluster)
         self._drift.reported = differences.record
         self._snapshots = Snapshots(
-            node, statuses, history, differences, with_http=serving.http.add_to, schedules=overview
+            node, statuses, history, differences, with_http=serving.http.add_to, schedules=schedules.overview
         )
-        files = FileClient(lambda: node.peers.to(node.id), offload=platform.offload, rng=platform.rng)
-        SignInService(node, files, origins=lambda: serving.origins, check_caught_up=serving.gateway.check_caught_up)
-        datasets = DatasetCounters(node.machine, platform.now_ms())
-        node.applier.subscribe(datasets.follow, JobChanged, TaskCompleted)
-        NodeMetrics(
-            node,
-            platform,
-            status=partial(statuses.own_status, every_problem=True),
-            job_rates=statuses.job_rates,
-            blocks=blocks,
-            queries=lambda: history.queries,
-            usage=usage,
-            gossip=gossip,
-            datasets=datasets,
-            schedules=overview,
-        )
+        SignInService(node, origins=lambda: serving.origins, check_caught_up=serving.gateway.check_caught_up)
+        NodeMetrics(node, platform, statuses, history, schedules, blocks=blocks, usage=usage, gossip=gossip)
 
     def start(self) -> None:
         self._drift.start()

@@ -19,7 +19,7 @@ from idunno.features.audit.service import record_change
 from idunno.features.dashboard.api import LINK, SIGN_IN, SIGN_OUT, WHO, DashboardLink, Session, Shown, SignIn, Viewer
 from idunno.features.dashboard.core.keys import COOKIE_S, LINK_S, Signer
 from idunno.node.system.context import NodeContext
-from idunno.sdfs.client.file_client import FileClient, source_of
+from idunno.sdfs.client.file_client import source_of
 from idunno.wire.calls import Call, Empty, Role, left_s
 from idunno.wire.local_user import local_actor
 
@@ -31,15 +31,9 @@ class SignInService:
     http://HOST:PORT. `check_caught_up` raises NotReady while the state machine is stale."""
 
     def __init__(
-        self,
-        node: NodeContext,
-        files: FileClient,
-        *,
-        origins: Callable[[], list[str]],
-        check_caught_up: Callable[[], None],
+        self, node: NodeContext, *, origins: Callable[[], list[str]], check_caught_up: Callable[[], None]
     ) -> None:
-        self._node, self._check_caught_up = node, check_caught_up
-        self._files, self._origins = files, origins
+        self._node, self._origins, self._check_caught_up = node, origins, check_caught_up
         node.server.register(LINK, self._link)
         node.server.register(SIGN_OUT, self._sign_out)
         node.server.register(SIGN_IN, self._sign_in)
@@ -58,7 +52,9 @@ class SignInService:
     async def _sign_out(self, call: Call[Empty]) -> Empty:
         await record_change(self._node.cluster, call, "dashboard.sign-out", "")
         content = f"{call.actor.name}\n".encode()
-        await self._files.put(source_of(content), SIGN_OUTS, size=len(content), timeout_s=left_s(call), system=True)
+        await self._node.files.put(
+            source_of(content), SIGN_OUTS, size=len(content), timeout_s=left_s(call), system=True
+        )
         return Empty()
 
     async def _sign_in(self, call: Call[SignIn]) -> Session:

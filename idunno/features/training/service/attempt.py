@@ -15,18 +15,17 @@ from typing import Final
 
 from idunno.base.errors import Exhausted, ModelFailed
 from idunno.base.os_errors import reason
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.training.service import starvation
 from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Training
 from idunno.ipc.spawn import MODEL_NICE, ending
 from idunno.models import kinds, requirements
+from idunno.node.system.context import NodeContext
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.api.calls import FileVersion
 from idunno.scheduler.state.unconfined import runs_code
-from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.sdfs.core.training_names import made_folder
 from idunno.worker.environments.environments import Environments, Progress
@@ -40,16 +39,8 @@ PROGRESS_S: Final = 0.5
 
 
 class Attempts:
-    def __init__(
-        self,
-        sandboxes: Sandboxes,
-        environments: Environments,
-        files: FileClient,
-        machine: ClusterStateMachine,
-        *,
-        cores: int,
-    ) -> None:
-        self._sandboxes, self._environments, self._files, self._machine = sandboxes, environments, files, machine
+    def __init__(self, node: NodeContext, sandboxes: Sandboxes, environments: Environments, *, cores: int) -> None:
+        self._node, self._sandboxes, self._environments = node, sandboxes, environments
         self._threads = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(cores))
 
     async def train(self, training: Training, output: OutputBuffer) -> tuple[str, list[FileVersion]]:
@@ -96,12 +87,12 @@ class Attempts:
                 stack.callback(asyncio.create_task(starvation.watch(pid, output)).cancel)
             for file in files:
                 if not is_wheel(file.path):
-                    await stored_files.fetch(self._files, file, f"{sandbox.given}/{file.path}")
+                    await stored_files.fetch(self._node.files, file, f"{sandbox.given}/{file.path}")
             await _run_script(sandbox, training, output)
             yield sandbox, environment
 
     def _stored(self, file: FileVersion) -> ModelFile:
-        stored = self._machine.namespace.version(file.name, file.version)
+        stored = self._node.machine.namespace.version(file.name, file.version)
         return ModelFile(file.path, file.name, file.version, stored.size, stored.blocks)
 
     async def _start(self, training: Training, environment: str) -> Sandbox:
@@ -119,7 +110,9 @@ class Attempts:
         for path in await on_disk(lambda: _written(Path(own, "model"))):
             if path not in made:
                 name = made_folder(training.model, training.training, training.attempt) + path
-                made[path] = FileVersion(path, name, await stored_files.put(self._files, f"{own}/model/{path}", name))
+                made[path] = FileVersion(
+                    path, name, await stored_files.put(self._node.files, f"{own}/model/{path}", name)
+                )
         return list(made.values())
 
 

@@ -35,7 +35,6 @@ class Site:
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
         SignInService(
             node_context(cluster=self.world, server=self.node, now_ms=lambda: 1.8e12),
-            None,
             origins=lambda: origins,
             check_caught_up=self.check_caught_up,
         )

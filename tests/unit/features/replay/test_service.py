@@ -40,9 +40,13 @@ class Process:
         return response
 
 
+def version(strict, must_answer=False, has_network=False):
+    return Mock(strict=strict, must_answer=must_answer, access=Mock(ports=(443,) if has_network else ()))
+
+
 async def outcome(*responses, old=AB, new=AB, silent=(), empty=False, strict=False, **more):
     records = [Record(1, 10, b"rows")] * len(responses) + [Record(1, 0, b"")] * empty
-    replayer = Replayer(1, old, records, list(silent), is_strict=strict, **more)
+    replayer = Replayer(version(strict, **more), 1, old, records, list(silent))
     if replayer.has_rows:
         await replayer.run(Process(responses), new)
     return decode(replayer.conclude(new))
@@ -107,7 +111,7 @@ async def test_a_slow_version_gets_fewer_rows():
             await asyncio.sleep(REPLAY_S * 0.6)
             return FINE
 
-    replayer = Replayer(1, AB, [Record(1, 10, b"rows")] * 20, [], is_strict=True)
+    replayer = Replayer(version(strict=True), 1, AB, [Record(1, 10, b"rows")] * 20, [])
     await replayer.run(Slow([]), AB)
     assert decode(replayer.conclude(AB)).rows == 20
 
