@@ -35,6 +35,9 @@ LINE_OVERHEAD_BYTES: Final = 64
 """The cost of a delivered line besides its text, so that many short lines are bounded too."""
 
 LEVELS: Final = {"debug": 10, "info": 20, "warning": 30, "warn": 30, "error": 40, "critical": 50}
+_Hits = Iterator[tuple[int, bytes, bool] | None]
+"""Each line to deliver: its number, its text, and whether it is context. None ends a block."""
+
 _META: Final = re.compile(r"[\\.^$*+?{}\[\]|()]")
 
 
@@ -181,8 +184,6 @@ class Search:
         self._query, self._node, self._gone = query, node, gone
         self._search = _compile(query).search
         self._filter = Filter(query)
-        self._batch: list[Line] = []
-        self._batch_bytes = 0
 
     def file(self, name: str, chunks: Iterable[bytes]) -> Iterator[list[Line]]:
         """Batches of lines of one file. A file that cannot be read to its end is named in
@@ -190,14 +191,22 @@ class Search:
         query = self._query
         fast = is_literal(query.pattern) and not (query.invert or query.before or query.after)
         blocks = whole_lines(chunks)
+        batch, batch_bytes = list[Line](), 0
         try:
-            yield from self._blocks(name, blocks) if fast else self._lines(name, blocks)
+            for hit in self._blocks(blocks) if fast else self._lines(blocks):
+                if hit is not None:
+                    number, line, is_context = hit
+                    batch.append(Line(self._node, name, number, line.decode(errors="replace"), is_context, self._gone))
+                    batch_bytes += len(line) + LINE_OVERHEAD_BYTES
+                if batch and (hit is None or batch_bytes >= BATCH_BYTES_MAX):
+                    yield batch
+                    batch, batch_bytes = [], 0
         except (OSError, EOFError, zlib.error) as error:  # gzip's own errors are of these three
             self.found.problems.append(f"{name}: {error}")
-        if self._batch:
-            yield self._flush()
+        if batch:
+            yield batch
 
-    def _blocks(self, name: str, blocks: Iterable[bytes]) -> Iterator[list[Line]]:
+    def _blocks(self, blocks: Iterable[bytes]) -> _Hits:
         """Search for plain text in whole blocks, and look only at the lines that contain it."""
         found, number = self.found, 0
         for block in blocks:
@@ -215,19 +224,16 @@ class Search:
                     continue
                 number += block.count(b"\n", counted, start)
                 counted = start
-                self._add(name, number + 1, line, context=False)
-                if self._batch_bytes >= BATCH_BYTES_MAX:
-                    yield self._flush()
+                yield number + 1, line, False
                 if found.count >= self._query.limit:
                     found.truncated = True
                     return
             if not self._query.count_only:
                 number += block.count(b"\n", counted)
             found.lines_skipped += _too_long(block)
-            if self._batch:
-                yield self._flush()
+            yield None
 
-    def _lines(self, name: str, blocks: Iterable[bytes]) -> Iterator[list[Line]]:
+    def _lines(self, blocks: Iterable[bytes]) -> _Hits:
         query, found, search = self._query, self.found, self._search
         before: deque[tuple[int, bytes]] = deque(maxlen=query.before)
         number, after = 0, 0
@@ -240,9 +246,7 @@ class Search:
                 if ((search(line) is None) != query.invert) or (self._filter.any and not self._filter.passes(line)):
                     if after:
                         after -= 1
-                        self._add(name, number, line, context=True)
-                        if self._batch_bytes >= BATCH_BYTES_MAX:
-                            yield self._flush()
+                        yield number, line, True
                     elif query.before and not query.count_only:
                         before.append((number, line))
                     continue
@@ -250,27 +254,14 @@ class Search:
                 if query.count_only:
                     continue
                 for earlier, text in before:
-                    self._add(name, earlier, text, context=True)
-                    if self._batch_bytes >= BATCH_BYTES_MAX:
-                        yield self._flush()
+                    yield earlier, text, True
                 before.clear()
-                self._add(name, number, line, context=False)
+                yield number, line, False
                 after = query.after
-                if self._batch_bytes >= BATCH_BYTES_MAX:
-                    yield self._flush()
                 if found.count >= query.limit:
                     found.truncated = True
                     return
-            if self._batch:
-                yield self._flush()
-
-    def _add(self, name: str, number: int, line: bytes, *, context: bool) -> None:
-        self._batch.append(Line(self._node, name, number, line.decode(errors="replace"), context, self._gone))
-        self._batch_bytes += len(line) + LINE_OVERHEAD_BYTES
-
-    def _flush(self) -> list[Line]:
-        batch, self._batch, self._batch_bytes = self._batch, [], 0
-        return batch
+            yield None
 
 
 def _too_long(block: bytes) -> int:
