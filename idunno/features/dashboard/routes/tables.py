@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, TooLarge
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.os_errors import reason
+from idunno.base.tasks import in_thread
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json
 from idunno.features.dashboard.routes.viewers import Viewers
 from idunno.features.durable.routes import shown_to, stage_hider
@@ -94,8 +95,6 @@ class Tables:
         respond_json(request, body)
 
     async def _preview(self, cluster: Cluster, job: str, hide: Callable[[str], str]) -> dict[str, Any]:
-        from idunno.base.tasks import in_thread
-
         try:
             results = await _bounded_results(cluster, job, hide)
             async with self._building.take(), results.table() as table:
@@ -150,8 +149,6 @@ async def _bounded_results(cluster: Cluster, job: str, hide: Callable[[str], str
 
 
 async def _write(cluster: Cluster, info: JobInfo, format: str, file: IO[bytes], hide: Callable[[str], str]) -> None:
-    from idunno.base.tasks import in_thread
-
     if info.dataset is not None:
         raise InvalidArgument(f"job {info.job} writes its results to {info.dataset.output}: read them there")
     if info.finished is None:
@@ -173,8 +170,6 @@ def _reworded(results: JobResults, line: bytes) -> bytes:
 
 
 async def _send(request: Request, file: IO[bytes], format: str) -> None:
-    from idunno.base.tasks import in_thread
-
     if request.is_over:
         return
     file.seek(0)

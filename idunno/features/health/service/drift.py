@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from idunno.base.errors import NotFound
+from idunno.base.text import some_of
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.drift.api import Drift
 
@@ -73,6 +74,4 @@ class DriftTracker:
 def _columns(drift: Drift, version: int) -> str:
     """Uses the newest day that was compared: a day that has just begun has too few rows."""
     newest = next((day for day in drift.days if day.compared and day.version == version), None)
-    names = [difference.column for difference in newest.differences] if newest is not None else []
-    more = f" and {len(names) - COLUMNS_NAMED} more" if len(names) > COLUMNS_NAMED else ""
-    return ", ".join(names[:COLUMNS_NAMED]) + more
+    return some_of([difference.column for difference in newest.differences], COLUMNS_NAMED) if newest else ""
