@@ -7,7 +7,8 @@
 #         NotFound.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -124,3 +125,13 @@ class Disk(Protocol):
         """The absolute path, to be given to another process (a model child). Never use it to get
         round this interface."""
         ...
+
+
+@asynccontextmanager
+async def opened(disk: Disk, path: str, *, create: bool = False) -> AsyncIterator[File]:
+    """A file that is closed at the end of the block."""
+    file = await disk.open(path, create=create)
+    try:
+        yield file
+    finally:
+        await file.close()

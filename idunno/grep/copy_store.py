@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from idunno.base.disk import Disk
+from idunno.base.disk import Disk, opened
 from idunno.base.errors import Exhausted, NotFound, PermissionDenied
 from idunno.base.ids import NodeId, check_label
 from idunno.grep.engine import time_of
@@ -84,12 +84,9 @@ class CopyStore:
 
     async def _append(self, node: NodeId, copy: _Copy, lines: bytes) -> None:
         path = _path(node, copy)
-        file = await self._disk.open(path, create=True)
-        try:
+        async with opened(self._disk, path, create=True) as file:
             size = await file.size()
             await file.write(size, [lines])
-        finally:
-            await file.close()
         copy.written_s, copy.size = self._now_ms() / 1000, copy.size + len(lines)
         if size + len(lines) >= FILE_BYTES_MAX:
             await self._disk.rename(path, f"{path}.1")
@@ -137,13 +134,10 @@ class CopyStore:
     async def _last_time(self, path: str) -> str:
         for suffix in ("", ".1"):
             try:
-                file = await self._disk.open(path + suffix)
+                async with opened(self._disk, path + suffix) as file:
+                    end = await file.read(max(0, await file.size() - LAST_LINE_BYTES), LAST_LINE_BYTES)
             except NotFound:
                 continue
-            try:
-                end = await file.read(max(0, await file.size() - LAST_LINE_BYTES), LAST_LINE_BYTES)
-            finally:
-                await file.close()
             if time := next(filter(None, map(time_of, reversed(end.splitlines()))), ""):
                 return time
         return ""

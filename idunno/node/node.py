@@ -205,7 +205,7 @@ class Node(AdminParts):
         return not steps.late
 
     def _tasks_of(self, part: str) -> Tasks:
-        """A group for the background tasks of a part, which ends in its turn when the node stops."""
+        """A group for the background tasks of a part, which ends in its turn at the stop."""
         tasks = Tasks()
         self._to_stop.add(part, tasks.end)
         return tasks

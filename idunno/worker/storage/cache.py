@@ -25,7 +25,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.disk import Buffer, Disk, File
+from idunno.base.disk import Buffer, Disk, File, opened
 from idunno.base.errors import Corrupt, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import BlockId, check_file_name
 from idunno.base.tasks import Tasks
@@ -167,16 +167,13 @@ class Cache:
 
     async def _fill_blocks(self, pin: Pin, positions: Sequence[int], starts: Sequence[int]) -> None:
         entry, part = pin._entry, pin._entry.parts[0]
-        file = await self._disk.open(pin.path)
-        try:
+        async with opened(self._disk, pin.path) as file:
             for _, pairs in groupby(enumerate(positions), lambda pair: pair[1] - pair[0]):
                 run = [position for _, position in pairs]
                 first, last = run[0], run[-1] + 1
                 piece = Part(part.path, part.name, starts[last] - starts[first], part.blocks[first:last])
                 await self._fill(file, piece, starts[first])
                 entry.missing.difference_update(run)
-        finally:
-            await file.close()
 
     async def _pin(self, key: str, new_entry: Callable[[str], _Entry]) -> Pin:
         entry = self._entries.pop(key, None)
@@ -273,13 +270,10 @@ class Cache:
         path = f"{entry.folder}/{part.path}"
         if "/" in part.path:
             await self._disk.make_directory(path.rpartition("/")[0])
-        file = await self._disk.open(path, create=True)
-        entry.paths.append(path)
-        try:
+        async with opened(self._disk, path, create=True) as file:
+            entry.paths.append(path)
             await file.truncate(0)
             await (file.truncate(part.size) if entry.missing else self._fill(file, part))
-        finally:
-            await file.close()
 
     async def _fill(self, file: File, part: Part, start: int = 0) -> None:
         end = 0

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from idunno.base.disk import Disk, File
+from idunno.base.disk import Disk, opened
 from idunno.base.errors import IdunnoError
 
 log = logging.getLogger("idunno.worker")
@@ -37,7 +37,7 @@ class Scratch:
     async def file(self, content: bytes = b"") -> AsyncIterator[str]:
         path = self.new_path()
         try:
-            async with self._opened(path) as file:
+            async with opened(self.disk, path, create=True) as file:
                 if content:
                     await file.write(0, [content])
             yield path
@@ -53,24 +53,16 @@ class Scratch:
             log.warning("temporary file of a task not removed", extra={"error": str(error)})
 
     async def clear(self, path: str) -> None:
-        async with self._opened(path) as file:
+        async with opened(self.disk, path, create=True) as file:
             await file.truncate(0)
 
     async def size(self, path: str) -> int:
-        async with self._opened(path) as file:
+        async with opened(self.disk, path, create=True) as file:
             return await file.size()
 
     async def are_equal(self, path: str, other_path: str) -> bool:
-        async with self._opened(path) as one, self._opened(other_path) as other:
+        async with opened(self.disk, path, create=True) as one, opened(self.disk, other_path, create=True) as other:
             for offset in range(0, await one.size() + 1, PIECE_BYTES):
                 if await one.read(offset, PIECE_BYTES) != await other.read(offset, PIECE_BYTES):
                     return False
         return True
-
-    @asynccontextmanager
-    async def _opened(self, path: str) -> AsyncIterator[File]:
-        file = await self.disk.open(path, create=True)
-        try:
-            yield file
-        finally:
-            await file.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.base.disk import Buffer
+from idunno.base.disk import Buffer, opened
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Receipt
@@ -49,7 +49,6 @@ class StoredBlocks:
         return TASK_DONE, done, body
 
     async def _upload_file(self, size: int) -> Uploaded:
-        file = await self._state.context.disk.open(self._state.out_path)
         offset = 0
 
         async def source(length: int) -> Buffer:
@@ -58,10 +57,8 @@ class StoredBlocks:
             offset += len(piece)
             return piece
 
-        try:
+        async with opened(self._state.context.disk, self._state.out_path) as file:
             return await self._upload(source, size)
-        finally:
-            await file.close()
 
     async def _upload(self, source: Source, size: int) -> Uploaded:
         lease, context = self._state.lease, self._state.context

@@ -15,7 +15,7 @@ from contextlib import suppress
 from itertools import accumulate, groupby
 from typing import Final, TypeVar
 
-from idunno.base.disk import Buffer, Disk
+from idunno.base.disk import Buffer, Disk, opened
 from idunno.base.errors import Conflict, NotFound, Unavailable
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
@@ -59,7 +59,6 @@ class SdfsStore:
         small = {name: bytearray() for name in names if namespace.latest(_stored(folder, name)).small}
         pieces = _pieces(namespace, folder, [copy for copy in copies if copy.file.name not in small])
         in_order = iter(pieces.values())
-        file = await self._disk.open(path)
 
         async def read_small(name: str) -> None:  # users may not read its content as a block
             await self._files.get(_stored(folder, name), appending_to(small[name]), timeout_s=REQUEST_S)
@@ -68,14 +67,12 @@ class SdfsStore:
             for piece, offset in next(in_order):
                 await file.write(offset, [memoryview(block)[piece]])
 
-        try:
+        async with opened(self._disk, path) as file:
             await self._files.fetch(list(pieces), sink, what=f"read of {folder}", timeout_s=TRANSFER_S)
             await _in_batches(list(small), read_small)
             for copy in copies:
                 if copy.file.name in small:
                     await file.write(copy.offset, [small[copy.file.name][copy.start : copy.end]])
-        finally:
-            await file.close()
         await self._unchanged(folder, copies)
 
     async def stage(self, folder: str, name: str, path: str) -> str:
@@ -107,7 +104,7 @@ class SdfsStore:
         await _in_batches(files, delete)
 
     async def _put(self, path: str, name: str, if_version: int) -> int:
-        file, offset = await self._disk.open(path), 0
+        offset = 0
 
         async def source(length: int) -> Buffer:
             nonlocal offset
@@ -115,11 +112,9 @@ class SdfsStore:
             offset += len(piece)
             return piece
 
-        try:
+        async with opened(self._disk, path) as file:
             size = await file.size()
             return (await self._files.put(source, name, size=size, if_version=if_version, timeout_s=TRANSFER_S)).version
-        finally:
-            await file.close()
 
     async def _namespace(self) -> Namespace:
         return (await self._cluster.read(REQUEST_S)).namespace
