@@ -8,6 +8,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -70,7 +71,7 @@ def _of_file(path: str) -> Columns:
         raise InvalidArgument(NO_HEADER) from error
     except InvalidArgument as error:
         raise InvalidArgument(f"the labels cannot be read: {error}") from error
-    try:
+    with closing(source):
         count, first, columns = source.count(), 0, Columns()
         if count > ROWS_MAX:
             raise InvalidArgument(f"the table has {count:,} labels, and may have {ROWS_MAX:,}: split it")
@@ -89,8 +90,6 @@ def _of_file(path: str) -> Columns:
                 columns.setdefault(name, []).extend(cells)
             first += len(chunk.ids)
         return columns
-    finally:
-        source.close()
 
 
 def find(columns: Columns, name: str) -> str | None:

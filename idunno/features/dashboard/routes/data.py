@@ -128,7 +128,7 @@ class Dashboard:
         assert task is not None
         request.begin_stream(b"text/event-stream", PRIVATE + b"x-accel-buffering: no\r\n")
         drained = asyncio.Event()
-        request.on_disconnect, request.on_drain = partial(_cancel, task), drained.set
+        request.on_disconnect, request.on_drain = task.cancel, drained.set
         self._open_pages[viewer.name] += 1
         try:
             with suppress(IdunnoError):  # the page reconnects, and gets the reason then
@@ -285,10 +285,6 @@ def _is_for_ollama(request: Request) -> bool:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # the OpenAI route says why
         return False
     return not names.isdisjoint(_ONLY_OLLAMA)
-
-
-def _cancel(task: asyncio.Task[Any]) -> None:
-    task.cancel()
 
 
 def _number(name: str, text: str) -> int:
