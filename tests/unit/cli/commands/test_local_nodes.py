@@ -17,7 +17,7 @@ def test_a_cluster_on_this_machine(idunno: Terminal, tmp_path: Path, monkeypatch
     calls: list[Any] = []
 
     def up(
-        directory: Path, nodes: int | None, port: int | None, http: int | None, restart: bool, serve: Any, labels: Any
+        directory: Path, nodes: int | None, port: int | None, http: int | None, restart: bool, serve: Any, **_: Any
     ) -> dict[str, Any]:
         calls.append((directory, nodes, port, http))
         member = {"name": "n1", "id": "1", "address": "127.0.0.1:7400", "state": "active", "role": "scheduler"}
