@@ -3,131 +3,169 @@
 #
 # Rule 1: this file lists every type that a public method takes or returns, so that programs can
 #         name it.
+# Rule 2: `NAME as NAME` exports a name for type checkers, which cannot follow the computed __all__.
+#
+# ruff: noqa: I001 - it would give each of these names a statement of its own
 from __future__ import annotations
 
+import typing as _typing
+
 from idunno.base.errors import (
-    Cancelled,
-    Conflict,
-    ConnectionLost,
-    Corrupt,
-    DeadlineExceeded,
-    DecodeError,
-    DiskFailed,
-    Exhausted,
-    IdunnoError,
-    Incompatible,
-    InternalError,
-    InvalidArgument,
-    ModelFailed,
-    NoQuorum,
-    NotFound,
-    NotReady,
-    PermissionDenied,
-    TooLarge,
-    Unauthenticated,
-    Unavailable,
-    Unconfirmed,
+    Cancelled as Cancelled,
+    Conflict as Conflict,
+    ConnectionLost as ConnectionLost,
+    Corrupt as Corrupt,
+    DeadlineExceeded as DeadlineExceeded,
+    DecodeError as DecodeError,
+    DiskFailed as DiskFailed,
+    Exhausted as Exhausted,
+    IdunnoError as IdunnoError,
+    Incompatible as Incompatible,
+    InternalError as InternalError,
+    InvalidArgument as InvalidArgument,
+    ModelFailed as ModelFailed,
+    NoQuorum as NoQuorum,
+    NotFound as NotFound,
+    NotReady as NotReady,
+    PermissionDenied as PermissionDenied,
+    TooLarge as TooLarge,
+    Unauthenticated as Unauthenticated,
+    Unavailable as Unavailable,
+    Unconfirmed as Unconfirmed,
 )
-from idunno.client.admin.backups import Snapshot
-from idunno.client.admin.dumps import DumpMade
-from idunno.client.admin.operations import Matches
-from idunno.client.api import Cluster as AsyncCluster
-from idunno.client.api import connect_async
-from idunno.client.declarations.steps import Change
-from idunno.client.engines.local_model import LocalModel, load
-from idunno.client.engines.predictor import Predictor
-from idunno.client.files.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
-from idunno.client.jobs.control import HasId
-from idunno.client.jobs.jobs import Job as AsyncJob
-from idunno.client.jobs.retention import Forgotten
-from idunno.client.serving.failures import Failure, FinishedJob
-from idunno.client.serving.plans import DeployPlan, plan_deploy
-from idunno.client.serving.predictions import Prediction
-from idunno.client.serving.signatures import ModelSignature
-from idunno.client.sync import Cluster, Job, connect
-from idunno.client.temporary import TemporaryCluster, local_cluster
+from idunno.client import api as _api
+from idunno.client.admin.backups import Snapshot as Snapshot
+from idunno.client.admin.dumps import DumpMade as DumpMade
+from idunno.client.admin.operations import Matches as Matches
+from idunno.client.api import connect_async as connect_async
+from idunno.client.declarations.steps import Change as Change
+from idunno.client.engines.local_model import LocalModel as LocalModel, load as load
+from idunno.client.engines.predictor import Predictor as Predictor
+from idunno.client.files.folders import (
+    FolderDeleted as FolderDeleted,
+    FolderGot as FolderGot,
+    FolderPut as FolderPut,
+    FolderRestored as FolderRestored,
+)
+from idunno.client.jobs.control import HasId as HasId
+from idunno.client.jobs.retention import Forgotten as Forgotten
+from idunno.client.serving.failures import Failure as Failure, FinishedJob as FinishedJob
+from idunno.client.serving.plans import DeployPlan as DeployPlan, plan_deploy as plan_deploy
+from idunno.client.serving.predictions import Prediction as Prediction
+from idunno.client.serving.signatures import ModelSignature as ModelSignature
+from idunno.client.sync import Cluster as Cluster, Job as Job, connect as connect
+from idunno.client.temporary import TemporaryCluster as TemporaryCluster, local_cluster as local_cluster
 from idunno.coordinator.api import (
-    Attention,
-    ClockResponse,
-    GoneNode,
-    Member,
-    MemberEvent,
-    NewHttpKeyResponse,
-    NewTokenResponse,
-    NodeClock,
-    NodePause,
-    Owned,
-    Revocation,
-    StatusResponse,
-    TokenRow,
-    UpgradeNode,
-    UpgradeResponse,
-    UserRow,
+    Attention as Attention,
+    ClockResponse as ClockResponse,
+    GoneNode as GoneNode,
+    Member as Member,
+    MemberEvent as MemberEvent,
+    NewHttpKeyResponse as NewHttpKeyResponse,
+    NewTokenResponse as NewTokenResponse,
+    NodeClock as NodeClock,
+    NodePause as NodePause,
+    Owned as Owned,
+    Revocation as Revocation,
+    StatusResponse as StatusResponse,
+    TokenRow as TokenRow,
+    UpgradeNode as UpgradeNode,
+    UpgradeResponse as UpgradeResponse,
+    UserRow as UserRow,
 )
-from idunno.features.accuracy.api import Accuracy, AccuracyDay, Feedback, Tracking
-from idunno.features.audit.api import AuditEntry
-from idunno.features.dashboard.api import DashboardLink
-from idunno.features.doctor.api import Finding
-from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay, DriftReference
-from idunno.features.locations.api import Location, LocationCheck
-from idunno.features.model_logs.api import ModelLog, ModelLogLine
-from idunno.features.network.api import NetworkGrant
-from idunno.features.notify.api import NotificationTarget
-from idunno.features.owners.api import OwnerChange, Ownership
-from idunno.features.schedules.api import ScheduleInfo
-from idunno.features.secrets.api import SecretInfo
-from idunno.features.streams.api import StreamInfo
-from idunno.features.tracing.api import Span, Trace
-from idunno.features.training.api import TrainingInfo
-from idunno.grep.messages import CopyUsed, Line
-from idunno.jobs.datasets.spec import DatasetInfo, DatasetReport, DatasetSpec, FailedFile
-from idunno.models.hosted.devices import Device, DeviceUse
-from idunno.models.signature import Column, ImagePreprocessing, Parameter, TensorSpec, Training
+from idunno.features.accuracy.api import (
+    Accuracy as Accuracy,
+    AccuracyDay as AccuracyDay,
+    Feedback as Feedback,
+    Tracking as Tracking,
+)
+from idunno.features.audit.api import AuditEntry as AuditEntry
+from idunno.features.dashboard.api import DashboardLink as DashboardLink
+from idunno.features.doctor.api import Finding as Finding
+from idunno.features.drift.api import (
+    ColumnDifference as ColumnDifference,
+    ColumnProfile as ColumnProfile,
+    Drift as Drift,
+    DriftDay as DriftDay,
+    DriftReference as DriftReference,
+)
+from idunno.features.locations.api import Location as Location, LocationCheck as LocationCheck
+from idunno.features.model_logs.api import ModelLog as ModelLog, ModelLogLine as ModelLogLine
+from idunno.features.network.api import NetworkGrant as NetworkGrant
+from idunno.features.notify.api import NotificationTarget as NotificationTarget
+from idunno.features.owners.api import OwnerChange as OwnerChange, Ownership as Ownership
+from idunno.features.schedules.api import ScheduleInfo as ScheduleInfo
+from idunno.features.secrets.api import SecretInfo as SecretInfo
+from idunno.features.streams.api import StreamInfo as StreamInfo
+from idunno.features.tracing.api import Span as Span, Trace as Trace
+from idunno.features.training.api import TrainingInfo as TrainingInfo
+from idunno.grep.messages import CopyUsed as CopyUsed, Line as Line
+from idunno.jobs.datasets.spec import (
+    DatasetInfo as DatasetInfo,
+    DatasetReport as DatasetReport,
+    DatasetSpec as DatasetSpec,
+    FailedFile as FailedFile,
+)
+from idunno.models.hosted.devices import Device as Device, DeviceUse as DeviceUse
+from idunno.models.signature import (
+    Column as Column,
+    ImagePreprocessing as ImagePreprocessing,
+    Parameter as Parameter,
+    TensorSpec as TensorSpec,
+    Training as Training,
+)
 from idunno.scheduler.api.applications import (
-    Application,
-    ApplicationStats,
-    ModelSettings,
-    Removal,
-    Stage,
-    Variant,
-    VariantStats,
+    Application as Application,
+    ApplicationStats as ApplicationStats,
+    ModelSettings as ModelSettings,
+    Removal as Removal,
+    Stage as Stage,
+    Variant as Variant,
+    VariantStats as VariantStats,
 )
 from idunno.scheduler.api.calls import (
-    Decision,
-    Deployment,
-    Explanation,
-    JobInfo,
-    ModelInfo,
-    ModelRate,
-    ModelWorker,
-    OutputInfo,
-    Rates,
-    TaskCounts,
-    Times,
-    Turns,
-    WorkerRow,
+    Decision as Decision,
+    Deployment as Deployment,
+    Explanation as Explanation,
+    JobInfo as JobInfo,
+    ModelInfo as ModelInfo,
+    ModelRate as ModelRate,
+    ModelWorker as ModelWorker,
+    OutputInfo as OutputInfo,
+    Rates as Rates,
+    TaskCounts as TaskCounts,
+    Times as Times,
+    Turns as Turns,
+    WorkerRow as WorkerRow,
 )
-from idunno.scheduler.api.canary import CanaryCheck, CanaryReport, CanaryRule
-from idunno.scheduler.api.replay import Replay
+from idunno.scheduler.api.canary import (
+    CanaryCheck as CanaryCheck,
+    CanaryReport as CanaryReport,
+    CanaryRule as CanaryRule,
+)
+from idunno.scheduler.api.replay import Replay as Replay
 from idunno.sdfs.core.api import (
-    BlockCopies,
-    DeleteResponse,
-    EmptyTrashResponse,
-    FileInfo,
-    ListRow,
-    PutResponse,
-    RepairResponse,
-    RestoreResponse,
-    RetainRow,
-    ScrubResponse,
-    StoreNode,
-    StoreResponse,
-    StoreRow,
-    TrashRow,
-    VersionRow,
-    WhereBlock,
-    WhereResponse,
+    BlockCopies as BlockCopies,
+    DeleteResponse as DeleteResponse,
+    EmptyTrashResponse as EmptyTrashResponse,
+    FileInfo as FileInfo,
+    ListRow as ListRow,
+    PutResponse as PutResponse,
+    RepairResponse as RepairResponse,
+    RestoreResponse as RestoreResponse,
+    RetainRow as RetainRow,
+    ScrubResponse as ScrubResponse,
+    StoreNode as StoreNode,
+    StoreResponse as StoreResponse,
+    StoreRow as StoreRow,
+    TrashRow as TrashRow,
+    VersionRow as VersionRow,
+    WhereBlock as WhereBlock,
+    WhereResponse as WhereResponse,
 )
+
+AsyncCluster = _api.Cluster
+AsyncJob = _api.Job
 
 # Names of earlier releases.
 ApplicationFigures = ApplicationStats
@@ -151,169 +189,5 @@ UpgradeAnswer = UpgradeResponse
 VariantFigures = VariantStats
 WhereAnswer = WhereResponse
 
-__all__ = [
-    "Accuracy",
-    "AccuracyDay",
-    "Application",
-    "ApplicationFigures",
-    "ApplicationStats",
-    "AsyncCluster",
-    "AsyncJob",
-    "Attention",
-    "AuditEntry",
-    "BlockCopies",
-    "CanaryCheck",
-    "CanaryReport",
-    "CanaryRule",
-    "Cancelled",
-    "Change",
-    "ClockAnswer",
-    "ClockResponse",
-    "Cluster",
-    "Column",
-    "ColumnDifference",
-    "ColumnProfile",
-    "Conflict",
-    "ConnectionLost",
-    "CopyUsed",
-    "Corrupt",
-    "DashboardLink",
-    "DatasetInfo",
-    "DatasetReport",
-    "DatasetSpec",
-    "DeadlineExceeded",
-    "Decision",
-    "DecodeError",
-    "DeleteAnswer",
-    "DeleteResponse",
-    "DeployPlan",
-    "Deployment",
-    "Device",
-    "DeviceUse",
-    "DiskFailed",
-    "Drift",
-    "DriftDay",
-    "DriftReference",
-    "DumpMade",
-    "EmptyTrashAnswer",
-    "EmptyTrashResponse",
-    "Exhausted",
-    "Explanation",
-    "FailedFile",
-    "Failure",
-    "Feedback",
-    "FileInfo",
-    "Finding",
-    "FinishedJob",
-    "FolderDeleted",
-    "FolderGot",
-    "FolderPut",
-    "FolderRestored",
-    "Forgotten",
-    "GoneNode",
-    "HasId",
-    "IdunnoError",
-    "ImagePreprocessing",
-    "Incompatible",
-    "InternalError",
-    "InvalidArgument",
-    "Job",
-    "JobInfo",
-    "Line",
-    "ListRow",
-    "LocalModel",
-    "Location",
-    "LocationCheck",
-    "Matches",
-    "Member",
-    "MemberEvent",
-    "ModelContract",
-    "ModelFailed",
-    "ModelInfo",
-    "ModelLog",
-    "ModelLogLine",
-    "ModelRate",
-    "ModelSettings",
-    "ModelSignature",
-    "ModelWorker",
-    "NetworkGrant",
-    "NewHttpKeyAnswer",
-    "NewHttpKeyResponse",
-    "NewTokenAnswer",
-    "NewTokenResponse",
-    "NoQuorum",
-    "NodeClock",
-    "NodePause",
-    "NotFound",
-    "NotReady",
-    "NotificationTarget",
-    "OutputInfo",
-    "Owned",
-    "OwnerChange",
-    "Ownership",
-    "Parameter",
-    "PermissionDenied",
-    "PictureRule",
-    "Port",
-    "Prediction",
-    "Predictor",
-    "PutAnswer",
-    "PutResponse",
-    "Quality",
-    "QualityDay",
-    "Rates",
-    "Removal",
-    "RepairAnswer",
-    "RepairResponse",
-    "Replay",
-    "RestoreAnswer",
-    "RestoreResponse",
-    "RetainRow",
-    "Revocation",
-    "ScheduleInfo",
-    "ScrubAnswer",
-    "ScrubResponse",
-    "SecretInfo",
-    "Snapshot",
-    "Span",
-    "Stage",
-    "StatusAnswer",
-    "StatusResponse",
-    "StoreAnswer",
-    "StoreNode",
-    "StoreResponse",
-    "StoreRow",
-    "StreamInfo",
-    "TaskCounts",
-    "TemporaryCluster",
-    "TensorSpec",
-    "Times",
-    "TokenRow",
-    "TooLarge",
-    "Trace",
-    "Tracking",
-    "Training",
-    "TrainingInfo",
-    "TrashRow",
-    "Turns",
-    "Unauthenticated",
-    "Unavailable",
-    "Unconfirmed",
-    "UpgradeAnswer",
-    "UpgradeNode",
-    "UpgradeResponse",
-    "UserRow",
-    "Variant",
-    "VariantFigures",
-    "VariantStats",
-    "VersionRow",
-    "WhereAnswer",
-    "WhereBlock",
-    "WhereResponse",
-    "WorkerRow",
-    "connect",
-    "connect_async",
-    "load",
-    "local_cluster",
-    "plan_deploy",
-]
+if not _typing.TYPE_CHECKING:
+    __all__ = [name for name in dir() if not name.startswith("_") and name != "annotations"]
