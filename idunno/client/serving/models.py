@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,15 +24,12 @@ from idunno.base.ids import check_label
 from idunno.base.text import some_of
 from idunno.client import compat
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Base, Deadline, new_request
-from idunno.client.hub.downloads import STALL_S, download
-from idunno.client.hub.sources import source_of, suggestion
 from idunno.client.serving import plans, removals
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.conversions import convert
 from idunno.client.serving.failures import shortened
-from idunno.client.serving.model_files import discard_model, new_owner_in_words, owner_of, put_model
+from idunno.client.serving.model_files import discard_model, find_model, new_owner_in_words, owner_of, put_model
 from idunno.client.serving.predictions import encoded
-from idunno.client.serving.servers import servers
 from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import (
     check_reference,
@@ -52,10 +50,8 @@ from idunno.features.notebook.client.gate import Check, Gate
 from idunno.features.replay.core import fails_all, in_words
 from idunno.features.secrets.client.deploying import provisions_of
 from idunno.features.streams.api import STREAMS
-from idunno.models.examples import example_or_path
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.options import ProjectOptions
@@ -252,7 +248,7 @@ class Models(Base):
                         sources.fetched(self, resolved, api, choices, downloaded, project)
                     )
                 else:
-                    found = await self._find(resolved.path, api, choices, project, report, downloaded)
+                    found = await find_model(self, resolved.path, api, choices, project, report, downloaded)
                 if expectation is not None:
                     found = await asyncio.to_thread(expectation.table.withheld_from, found)
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
@@ -399,34 +395,6 @@ class Models(Base):
                 return max((version for version in versions if version < info.version), default=0)
         return 0
 
-    async def _find(
-        self,
-        path: str | os.PathLike[str],
-        api: str,
-        choices: Choices,
-        project: ProjectOptions,
-        report: Callable[[str], None],
-        downloaded: Callable[[int, int], None] | None,
-    ) -> FoundModel:
-        from idunno.models.projects.find import find_project
-
-        if upstream.is_source(path) or source_of(path) is not None:
-            project.refuse_for("a model of the hub, or a server")
-        if upstream.is_source(path):
-            return servers(str(path), api, choices)
-        if (source := source_of(path)) is None:
-            try:
-                return await asyncio.to_thread(find_project, example_or_path(path), api, choices, project)
-            except FileNotFoundError as error:
-                is_url = str(path).startswith(("http:", "https:"))
-                if hint := "write openai:URL for an OpenAI-compatible server" if is_url else suggestion(path):
-                    error.strerror = f"{error.strerror} ({hint})"
-                raise
-        if api:
-            raise InvalidArgument(f"{source} has one entry point: name none")
-        stall_s = self._deadline(STALL_S).total_s
-        return await download(source, source.added_to(choices), stall_s, report, downloaded)
-
     async def _deployed(
         self, info: ModelInfo, deadline: Deadline, progress: Callable[[ModelInfo], None] | None
     ) -> ModelInfo:
@@ -445,7 +413,7 @@ class Models(Base):
                 if printed := await last_output(self, info.model, version):
                     error.add_note(printed)
                 raise error
-            new = await self._poll(GET_MODEL, _changed_since(info), deadline)
+            new = await self._poll(GET_MODEL, partial(GetModel, info.model, seen=info), deadline)
             if new is None:
                 raise DeadlineExceeded(
                     f"{info.model} is not deployed after {deadline.total_s:g} s ({_waits(info)}); "
@@ -598,10 +566,6 @@ class Models(Base):
         >>> await cluster.batch_size("digits", 64)
         """
         return await self._call(BATCH_SIZE, BatchSize(model, batch_size, new_request()))
-
-
-def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:
-    return lambda wait_s: GetModel(seen.model, wait_s, seen)
 
 
 def _why(info: ModelInfo) -> str:
