@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, InvalidArgument, Unavailable
 from idunno.base.ids import check_file_name
@@ -33,10 +33,8 @@ CONNECTIONS_MAX: Final = 64
 """Concurrent connections to the node, per HTTP address."""
 
 
-class Connect(Protocol):
-    async def __call__(self, who: messages.Connect, timeout_s: float, /) -> Connection:
-        """Connect to the node as that user or key."""
-        ...
+Connect: TypeAlias = Callable[[messages.Connect, float], Awaitable["Connection"]]
+"""Connects to the node as that user or key, within a timeout."""
 
 
 async def no_node(who: messages.Connect, timeout_s: float) -> Connection:

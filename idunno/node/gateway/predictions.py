@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -18,12 +18,15 @@ from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.streams.api import PREDICT_EACH, PredictEach
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, deadline_s
 from idunno.models import options
 from idunno.node.gateway.relay import receive_all
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PREDICT_WITH_OPTIONS, PredictFile, Prediction
 from idunno.wire.calls import Call, Empty, Role, left_s, send_all
+
+if TYPE_CHECKING:
+    from idunno.node.gateway.supervisor import GatewaySupervisor
 
 CHECK_S: Final = 0.5
 """How often a waiting request checks that the gateway still runs."""
@@ -33,20 +36,10 @@ STEP_GRACE_S: Final = 2.0
 """After a step's timeout, the gateway has this long to report what the step waited for."""
 
 
-class Gateway(Protocol):
-    """Implemented by supervisor.py."""
-
-    def check_caught_up(self) -> None: ...
-    def route(self, model: str) -> ModelRoute | None: ...
-    async def send_rpc(self, request: RpcRequest, data: bytes) -> None: ...
-    def control_rpc(self, control: RpcControl) -> None: ...
-    async def silent_s(self, probe_after_s: float) -> float: ...
-
-
 class GatewayRpcs:
     """The RPCs that this node has in flight to its gateway."""
 
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(self, gateway: GatewaySupervisor) -> None:
         self._gateway, self.numbers = gateway, itertools.count()
         # Each holds the chunks of one step, and an error: then the gateway waits for credit.
         self._waiting: dict[int, asyncio.Queue[tuple[RpcResponse, bytes]]] = {}
@@ -99,7 +92,7 @@ class GatewayRpcs:
 class RpcPredictions:
     """Passes the predictions that arrive as RPCs to the gateway."""
 
-    def __init__(self, node: NodeContext, gateway: Gateway, rpcs: GatewayRpcs) -> None:
+    def __init__(self, node: NodeContext, gateway: GatewaySupervisor, rpcs: GatewayRpcs) -> None:
         self._node, self._gateway, self._rpcs = node, gateway, rpcs
         node.server.register(PREDICT_EACH, self._predict_each)
         node.server.register(PREDICT, self._predict)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -22,6 +22,9 @@ from idunno.ipc.inference import decode_request
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Role, left_s, send_all
 
+if TYPE_CHECKING:
+    from idunno.node.gateway.supervisor import GatewaySupervisor
+
 log = logging.getLogger("idunno.gateway")
 
 RELAY_BATCH: Final = Method("model.ask", Predict, Predicted, Role.NODE, provisional=True)
@@ -31,24 +34,12 @@ RELAYED_MAX: Final = 256
 INTERNAL_ERROR: Final = "internal error in idunno: see the node's log"
 
 
-class LocalGateway(Protocol):
-    """The gateway of this node (supervisor.py)."""
-
-    def has_process(self, model: str, version: int) -> bool: ...
-
-    async def send_batch(self, batch: Predict, data: bytes, timeout_s: float) -> tuple[Predicted, bytes]:
-        """Raises Exhausted, DeadlineExceeded."""
-        ...
-
-    def respond(self, predicted: Predicted, data: bytes) -> None: ...
-
-
 class Relay:
     """Relays batches between gateways. `wake` loads a model that this node holds, within a timeout.
     It raises NotReady."""
 
     def __init__(
-        self, node: NodeContext, gateway: LocalGateway, *, wake: Callable[[str, int, float], Awaitable[None]]
+        self, node: NodeContext, gateway: GatewaySupervisor, *, wake: Callable[[str, int, float], Awaitable[None]]
     ) -> None:
         self._wake = wake
         self._node, self._gateway = node, gateway
