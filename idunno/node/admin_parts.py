@@ -37,14 +37,7 @@ class AdminParts(Parts):
         NetworkService(self.context)
         OwnerService(self.context, self.schedules)
         AuditService(self.context, self.schedules.owners)
-        BackupService(
-            self.context,
-            self.small,
-            self.small_copies.fetch,
-            ca_pem=platform.secrets.ca_pem,
-            secrets_key=self.secret_keys.for_backup,
-            ca_key_pem=lambda: self.keys.ca_key_pem,
-        )
+        BackupService(self.context, self.small, self.small_copies.fetch, self.keys, self.secret_keys)
         report = OwnReport(
             name, platform, self.driver, self.proofs, None if self.serving is None else self.serving.gateway
         )

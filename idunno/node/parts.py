@@ -188,13 +188,7 @@ class Parts:
             exchange=over_tcp.exchange,
         )
         membership_service.register(self.server, self.membership)
-        self.clocks = Clocks(
-            self.machine,
-            self.membership,
-            members=lambda: len(self.known.members()),
-            wall_ms=platform.now_ms,
-            steady_ms=platform.steady_ms,
-        )
+        self.clocks = Clocks(self.machine, self.membership, self.known, platform)
         self.coordinator = Coordinator(
             self.driver,
             self.machine,
@@ -328,17 +322,8 @@ class Parts:
             self.requests = DurableRequests(self.context, self.peers.to(me))
             self.batches = BatchService(self.context)
             self.server.register(STOP_NODE, self._on_exit)
-            self.serving = Serving(
-                self.context,
-                config,
-                spawn=platform.spawn_gateway,
-                pair=platform.packet_pair,
-                wake=self.agent.wake,
-                on_demand=self.agent.report_demand,
-                certificate=HttpCertificate(self.context, held, lambda: self.keys.ca_key_pem, self.known),
-                key=platform.key_path,
-                store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),
-            )
+            certificate = HttpCertificate(self.context, held, lambda: self.keys.ca_key_pem, self.known)
+            self.serving = Serving(self.context, config, platform, self.agent, certificate)
             self.accuracy = AccuracyService(self.context, self.serving)
             WorkerCheck(self.context)
             self.canaries = CanaryService(self.context, self.serving.take_pairs)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Collection
 from contextlib import ExitStack
 from importlib.util import find_spec
 from ipaddress import ip_address
+from typing import TYPE_CHECKING
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
@@ -17,8 +18,6 @@ from idunno.gateway.control.messages import GRPC, WEB_APP, Address, Listen, Read
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.tls import http_context
 from idunno.gateway.protocols.web.core.public import why_not_public
-from idunno.ipc.packets import Pair
-from idunno.ipc.spawn import Spawn
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.gateway.addresses import Addresses, HttpAddresses
 from idunno.node.gateway.applications import AllStats
@@ -33,27 +32,21 @@ from idunno.node.gateway.sockets import addresses, is_open, listen
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.node.system.context import NodeContext
-from idunno.scheduler.core.common.messages import Demand
 from idunno.sdfs.client.file_client import FileClient
+from idunno.worker.agent import Agent
+
+if TYPE_CHECKING:
+    from idunno.node.platform import Platform
 
 
 class Serving:
     """The node's side of online serving. `key`: the path of the node's private key."""
 
     def __init__(
-        self,
-        node: NodeContext,
-        config: NodeConfig,
-        *,
-        spawn: Spawn,
-        pair: Pair,
-        wake: Callable[[str, int, float], Awaitable[None]],
-        certificate: HttpCertificate,
-        key: str,
-        store: FileClient | None = None,
-        on_demand: Callable[[list[Demand]], None] | None = None,
+        self, node: NodeContext, config: NodeConfig, platform: Platform, agent: Agent, certificate: HttpCertificate
     ) -> None:
-        self._node, self._config, self._certificate, self._key = node, config, certificate, key
+        assert platform.spawn_gateway is not None
+        self._node, self._config, self._certificate, self._key = node, config, certificate, platform.key_path
         self._addresses: list[str] = []
         self._claims = ExitStack()  # they must outlast the gateway's sockets
         self._urls: dict[str, list[str]] = {}
@@ -66,17 +59,17 @@ class Serving:
             config.name,
             node.machine,
             node.channels,
-            spawn,
+            platform.spawn_gateway,
             relay=lambda batch, data: self._relay.submit(batch, data),
             user_calls=UserCalls(node.id, node.cluster, node.server.serve_socket),
             get_invitation=lambda other: invitations.fetch(other),
-            on_demand=on_demand,
-            store=store,
-            pair=pair,
+            on_demand=agent.report_demand,
+            store=FileClient(lambda: node.peers.to(node.id), offload=node.offload, rng=node.rng),
+            pair=platform.packet_pair,
         )
         self.stats = self.gateway.stats
         invitations = GatewayInvitations(node, self.stats.invitation)
-        self._relay = Relay(node, self.gateway, wake=wake)
+        self._relay = Relay(node, self.gateway, wake=agent.wake)
         RpcPredictions(node, self.gateway, self.gateway.rpcs)
         self.take_pairs = AllStats(node, self.gateway.rpcs).take_pairs
         RouteUpdates(node, self.gateway.sync)

@@ -36,7 +36,7 @@ each of them."""
 class ClusterKeys:
     def __init__(self, held: Secrets, sealer: Sealer, opener: Opener, disk: Disk, registrar: Registrar) -> None:
         self.ca_key_pem = held.ca_key_pem
-        self._ca_pem, self._key = held.ca_pem, held.cluster_key
+        self.ca_pem, self._key = held.ca_pem, held.cluster_key
         self._sealer, self._opener, self._disk = sealer, opener, disk
         self._timers: dict[asyncio.TimerHandle, None] = {}
         self._old: list[bytes] = []  # keys that still open, the newest first
@@ -47,7 +47,7 @@ class ClusterKeys:
     async def _take_ca_key(self, call: Call[CaKey]) -> Empty:
         if call.peer.node is None:
             raise PermissionDenied("only nodes may send the CA's key")
-        if not is_key_of(self._ca_pem, call.request.key_pem):
+        if not is_key_of(self.ca_pem, call.request.key_pem):
             raise InvalidArgument("this is not the key of this cluster's CA")
         if call.request.key_pem != self.ca_key_pem:
             await self._disk.replace("ca.key", call.request.key_pem, mode=0o600)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
@@ -23,6 +23,8 @@ from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.coordinator.machine_snapshots import Fetch, holders, small_blocks
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.audit.service import record_change, record_export
+from idunno.features.secrets.service.key_ring import KeyRing
+from idunno.node.members.cluster_keys import ClusterKeys
 from idunno.node.system.context import NodeContext
 from idunno.sdfs.small.store import SmallStore
 from idunno.wire.calls import Call, Lane
@@ -36,18 +38,9 @@ SMALLS_AT_ONCE: Final = 48
 class BackupService:
     """Serves backups. `fetch` gets small contents from other nodes."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        small: SmallStore,
-        fetch: Fetch,
-        *,
-        ca_pem: bytes,
-        ca_key_pem: Callable[[], bytes | None],
-        secrets_key: Callable[[], Awaitable[bytes]],
-    ) -> None:
+    def __init__(self, node: NodeContext, small: SmallStore, fetch: Fetch, keys: ClusterKeys, ring: KeyRing) -> None:
         self._node, self._small, self._fetch_small = node, small, fetch
-        self._ca_pem, self._ca_key_pem, self._secrets_key = ca_pem, ca_key_pem, secrets_key
+        self._cluster_keys, self._ring = keys, ring
         self._running = 0
         node.server.register(TAKE_BACKUP, self._take)
 
@@ -56,7 +49,7 @@ class BackupService:
             raise Exhausted(f"{AT_ONCE_MAX} backups are being taken from this node: wait, or use another node")
         self._running += 1
         try:
-            if call.request.keys and self._ca_key_pem() is None:
+            if call.request.keys and self._cluster_keys.ca_key_pem is None:
                 return await self._pass_on(call)
             if call.request.keys:
                 await record_change(self._node.cluster, call, "cluster.snapshot", "", "with keys")
@@ -79,7 +72,7 @@ class BackupService:
 
     async def _stream(self, call: Call[TakeBackup]) -> BackupTaken:
         machine, missing = await self._node.cluster.read(min(READ_S, call.remaining_s())), 0
-        secrets_key = await self._secrets_key() if call.request.keys else b""
+        secrets_key = await self._ring.for_backup() if call.request.keys else b""
         roster = machine.roster
         head = b.Head(
             b.FORMAT,
@@ -105,9 +98,11 @@ class BackupService:
         return BackupTaken(head.cluster, head.index, files, missing)
 
     def _keys(self, machine: ClusterStateMachine, secrets_key: bytes) -> bytes:
-        ca_key_pem = self._ca_key_pem()
+        ca_key_pem = self._cluster_keys.ca_key_pem
         assert ca_key_pem is not None
-        keys = b.Keys(self._ca_pem, ca_key_pem, machine.roster.users(), machine.roster.tokens(), secrets_key)
+        keys = b.Keys(
+            self._cluster_keys.ca_pem, ca_key_pem, machine.roster.users(), machine.roster.tokens(), secrets_key
+        )
         return msgspec.msgpack.encode(keys)
 
     async def _send_smalls(self, call: Call[TakeBackup], mentioned: list[BlockId]) -> int:

@@ -5,8 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from idunno.base.tasks import until_beat_s
 from idunno.base.times import iso_time
@@ -14,6 +13,10 @@ from idunno.coordinator.clock import NEVER_SET_MS, ClusterClock
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS, how_long
 from idunno.membership.detector import Membership
+
+if TYPE_CHECKING:
+    from idunno.node.members.known_members import MemberDirectory
+    from idunno.node.platform import Platform
 
 log = logging.getLogger("idunno.node")
 
@@ -31,16 +34,10 @@ class Clocks:
     """
 
     def __init__(
-        self,
-        machine: ClusterStateMachine,
-        membership: Membership,
-        *,
-        members: Callable[[], int],
-        wall_ms: Callable[[], int],
-        steady_ms: Callable[[], int] | None,
+        self, machine: ClusterStateMachine, membership: Membership, known: MemberDirectory, platform: Platform
     ) -> None:
-        self._machine, self._membership, self._members = machine, membership, members
-        self._wall_ms, self._steady = wall_ms, steady_ms
+        self._machine, self._membership, self._known = machine, membership, known
+        self._wall_ms, self._steady = platform.now_ms, platform.steady_ms
         self._clock = ClusterClock()
         self._own_ms: int | None = None  # this machine's clock minus the steady one, at the last poll
 
@@ -61,7 +58,7 @@ class Clocks:
         own_ms, self._own_ms = self._own_ms, clocks[0] - steady_ms
         if own_ms is not None and abs(set_ms := self._own_ms - own_ms) > SKEW_TO_TELL_MS:
             log.warning("the clock of this machine was set", extra={"by": _signed(set_ms), "now": iso_time(clocks[0])})
-        if change_ms := self._clock.observe(clocks, self._members(), steady_ms):
+        if change_ms := self._clock.observe(clocks, len(self._known.members()), steady_ms):
             log.warning("the cluster's time follows the nodes' clocks", extra={"by": _signed(change_ms)})
         self._clock.now_ms(self._machine.now_ms, steady_ms)  # it may have been set back
 
