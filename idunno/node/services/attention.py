@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
@@ -19,6 +19,9 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.scheduler.api.canary import CanaryReport
+
+if TYPE_CHECKING:
+    from idunno.node.services.status_report import StatusInputs
 
 OF_A_KIND_MAX: Final = 5
 NO_WORKER_S: Final = 30.0
@@ -73,34 +76,25 @@ class BrokenApplication(NamedTuple):
 
 
 def attention(
-    status: StatusResponse,
-    members: Sequence[Member],
-    models: Sequence[UnreadyModel],
-    *,
-    since: Mapping[str, float],
-    clock_problem: str,
-    now: float,
-    rolled_back: Sequence[tuple[CanaryReport, float]] = (),
-    applications: Sequence[BrokenApplication] = (),
-    schedules: Sequence[ScheduleInfo] = (),
-    reported: Sequence[Attention] = (),
+    status: StatusResponse, members: Sequence[Member], seen: StatusInputs, since: Mapping[str, float]
 ) -> list[Attention]:
     """One entry for each problem. `since`: when each member entered its state, by name.
     `rolled_back`: each with its time. `reported`: what single nodes know (features/health/)."""
-    waiting = [model for model in models if model.has_failed or now - model.since >= NO_WORKER_S]
+    now = seen.now_ms / 1000
+    waiting = [model for model in seen.unready if model.has_failed or now - model.since >= NO_WORKER_S]
     # While a version is retried, its state in the registry alternates. The nodes' reports do not.
-    retried = {entry.model for entry in reported if entry.kind == "model-setup"}
+    retried = {entry.model for entry in seen.reported if entry.kind == "model-setup"}
     return [
-        *_of_the_cluster(status, members, clock_problem),
+        *_of_the_cluster(status, members, seen.clock_problem),
         *(_failed(status, member, since.get(member.name, 0.0)) for member in members if member.state == "failed"),
         *(_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"),
         *(_unready(model) for model in waiting if model.serving or model.model not in retried),
-        *map(_broken, applications),
-        *(_rolled_back(report, at) for report, at in rolled_back if now - at < ROLLED_BACK_S),
+        *map(_broken, seen.broken),
+        *(_rolled_back(report, at) for report, at in seen.rolled_back if now - at < ROLLED_BACK_S),
         *(_halted(one) for one in status.streams if one.reason),
-        *_schedule_problems(schedules),
+        *_schedule_problems(seen.schedules),
         *_machine_problems(status, members),
-        *reported,
+        *seen.reported,
     ]
 
 

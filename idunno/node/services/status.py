@@ -176,18 +176,12 @@ class StatusService:
     async def _view_for(self, call: Call[Status]) -> LeaderView | None:
         if self._node.driver.is_leader:
             return self._leader_view(errors=call.actor.may(Role.ADMIN))
-        return (
-            await self._ask_leader(call.actor)
-            if self._node.driver.leader is not None and not call.request.own
-            else None
-        )
-
-    async def _ask_leader(self, actor: Actor) -> LeaderView | None:
         leader = self._node.driver.leader
-        assert leader is not None
+        if leader is None or call.request.own:
+            return None
         request = Status(own=True, every_problem=True)
         try:
-            response = await self._node.peers.to(leader).call(STATUS, request, timeout_s=LEADER_S, actor=actor)
+            response = await self._node.peers.to(leader).call(STATUS, request, timeout_s=LEADER_S, actor=call.actor)
         except IdunnoError as error:
             log.info("leader did not complete status", extra={"error": str(error)})
             return None

@@ -196,18 +196,8 @@ def status(seen: StatusInputs, *, every_problem: bool = False) -> StatusResponse
         streams=list(seen.streams),
         unsettled=list(dict.fromkeys([*disorder, *_lateness(seen), *seen.awaited, *extra.unsettled])),
     )
-    entries = attention(
-        response,
-        rows,
-        seen.unready,
-        since={record.name: state_since_ms(record, seen.view.get(record.node)) / 1000 for record in seen.roster},
-        clock_problem=seen.clock_problem,
-        now=seen.now_ms / 1000,
-        rolled_back=seen.rolled_back,
-        applications=seen.broken,
-        schedules=seen.schedules,
-        reported=seen.reported,
-    )
+    since = {record.name: state_since_ms(record, seen.view.get(record.node)) / 1000 for record in seen.roster}
+    entries = attention(response, rows, seen, since)
     return msgspec.structs.replace(response, attention=entries if every_problem else shortened(entries))
 
 
