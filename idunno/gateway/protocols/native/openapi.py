@@ -34,6 +34,12 @@ from idunno.models.signature import IMAGE, Parameter, Signature
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import Rights
 
+
+def _object(required: list[str] | None = None, /, **properties: Any) -> dict[str, Any]:
+    """The JSON Schema of an object."""
+    return {"type": "object", **({"required": required} if required else {}), "properties": properties}
+
+
 MODELS_MAX: Final = 500
 """Further models have no path of their own. All other requests wait while the document is made."""
 SUMMARIES: Final = {
@@ -105,43 +111,33 @@ NOT_JSON: Final = {
     "GET /models/{model}/version": "text/plain",
     "GET /v1/files/{file}/content": "application/octet-stream",
 }
-ERROR: Final = {
-    "type": "object",
-    "required": ["error", "code"],
-    "properties": {"error": {"type": "string"}, "code": {"type": "string"}},
-}
+ERROR: Final = _object(["error", "code"], error=STRING, code=STRING)
 ROWS: Final[dict[str, Any]] = {
     "application/json": {"schema": {}, "example": [0.0, 1.0, 2.0]},
     "text/csv": {"schema": STRING},
     "image/*": {"schema": FILE},
-    "multipart/form-data": {"schema": {"type": "object", "properties": {"file": FILE}}},
+    "multipart/form-data": {"schema": _object(file=FILE)},
 }
-OUTPUTS: Final[dict[str, Any]] = {
-    "type": "object",
-    "required": ["model", "version", "outputs"],
-    "properties": {
-        "model": {"type": "string"},
-        "version": {"type": "integer"},
-        "outputs": {"type": "array", "description": "One for each row", "items": {}},
-        "note": {"type": "string", "description": "Assumptions made when reading the input, and ignored parameters"},
-    },
-}
+OUTPUTS: Final[dict[str, Any]] = _object(
+    ["model", "version", "outputs"],
+    model=STRING,
+    version={"type": "integer"},
+    outputs={"type": "array", "description": "One for each row", "items": {}},
+    note={"type": "string", "description": "Assumptions made when reading the input, and ignored parameters"},
+)
 EVENTS: Final[dict[str, Any]] = {
     "type": "string",
     "description": "If the client accepts it and the model streams: an event for each chunk, then `done` or `error`",
 }
 TENSORS: Final[dict[str, Any]] = {
     "type": "array",
-    "items": {
-        "type": "object",
-        "required": ["name", "shape", "datatype"],
-        "properties": {
-            "name": {"type": "string"},
-            "shape": {"type": "array", "items": {"type": "integer"}},
-            "datatype": {"type": "string"},
-            "data": {"type": "array", "items": {}},
-        },
-    },
+    "items": _object(
+        ["name", "shape", "datatype"],
+        name=STRING,
+        shape={"type": "array", "items": {"type": "integer"}},
+        datatype=STRING,
+        data={"type": "array", "items": {}},
+    ),
 }
 PARAMETERS: Final[dict[str, Any]] = {
     "type": "object",
@@ -149,24 +145,17 @@ PARAMETERS: Final[dict[str, Any]] = {
     "description": "Parameters for the model, by name. GET /models/{model} lists them with their types and defaults",
 }
 QUERY: Final = {"name": "parameters", "in": "query", "style": "form", "explode": True, "schema": PARAMETERS}
-INFER: Final[dict[str, Any]] = {
-    "type": "object",
-    "required": ["inputs"],
-    "properties": {
-        "id": STRING,
-        "inputs": TENSORS,
-        "outputs": {
-            "type": "array",
-            "description": "The outputs to return; by default, all",
-            "items": {
-                "type": "object",
-                "required": ["name"],
-                "properties": {"name": STRING, "parameters": {"type": "object"}},
-            },
-        },
-        "parameters": PARAMETERS,
+INFER: Final[dict[str, Any]] = _object(
+    ["inputs"],
+    id=STRING,
+    inputs=TENSORS,
+    outputs={
+        "type": "array",
+        "description": "The outputs to return; by default, all",
+        "items": _object(["name"], name=STRING, parameters={"type": "object"}),
     },
-}
+    parameters=PARAMETERS,
+)
 DURABLE: Final = [
     {"name": name, "in": "header", "schema": STRING, "description": description}
     for name, description in (
@@ -177,26 +166,19 @@ DURABLE: Final = [
 ACCEPTED: Final = {
     "description": "With `Prefer: respond-async`: the request is stored",
     "headers": {"Location": {"description": "/jobs/JOB, which will have the result", "schema": STRING}},
-    "content": {
-        "application/json": {
-            "schema": {"type": "object", "properties": dict.fromkeys(("job", "model", "state"), STRING)}
-        }
-    },
+    "content": {"application/json": {"schema": _object(job=STRING, model=STRING, state=STRING)}},
 }
 INVOCATION: Final[dict[str, Any]] = {
     "application/json": {"schema": {"type": "object"}, "example": {"dataframe_records": [{"x": 1.0}], "params": {}}},
     "text/csv": ROWS["text/csv"],
-    "application/vnd.apache.parquet": {"schema": {"type": "string", "format": "binary"}},
+    "application/vnd.apache.parquet": {"schema": FILE},
 }
 LABELS: Final = {
     "application/json": {"schema": {}, "example": [{"request": "X-REQUEST-ID", "label": "yes"}]},
     "text/csv": ROWS["text/csv"],
 }
 MLFLOW_PATHS: Final = ("/invocations", "/ping", "/health", "/version")
-MLFLOW_ERROR: Final = {
-    "type": "object",
-    "properties": {"error_code": {"type": "string"}, "message": {"type": "string"}},
-}
+MLFLOW_ERROR: Final = _object(error_code=STRING, message=STRING)
 TEXTS: Final = {"anyOf": [STRING, {"type": "array", "items": STRING}]}
 SAMPLING: Final = {"max_tokens": {"type": "integer"}, "temperature": {"type": "number"}, "stream": {"type": "boolean"}}
 OBJECTS: Final = {"type": "array", "items": {"type": "object"}}
@@ -213,22 +195,11 @@ OPENAI_FIELDS: Final[dict[str, dict[str, Any]]] = {
     "batches": {"input_file_id": STRING, "endpoint": STRING, "completion_window": {"type": "string", "enum": ["24h"]}},
 }
 """The required fields of each endpoint."""
-OPENAI_ERROR: Final = {
-    "type": "object",
-    "properties": {"error": {"type": "object", "required": ["message", "type", "param", "code"]}},
-}
-ANTHROPIC_ERROR: Final = {
-    "type": "object",
-    "properties": {"error": {"type": "object", "required": ["message", "type"]}},
-}
-INFERRED: Final[dict[str, Any]] = {
-    "type": "object",
-    "properties": {
-        **dict.fromkeys(("model_name", "model_version", "id"), STRING),
-        "outputs": TENSORS,
-        "parameters": {"type": "object"},
-    },
-}
+OPENAI_ERROR: Final = _object(error={"type": "object", "required": ["message", "type", "param", "code"]})
+ANTHROPIC_ERROR: Final = _object(error={"type": "object", "required": ["message", "type"]})
+INFERRED: Final[dict[str, Any]] = _object(
+    model_name=STRING, model_version=STRING, id=STRING, outputs=TENSORS, parameters={"type": "object"}
+)
 PARAMETER_TYPES: Final = {"bool": "boolean", "int": "integer", "float": "number", "number": "number"}
 """Lists and objects are JSON in a string."""
 GUESSED: Final = "The example is synthetic, and the model may refuse it. `example` in its model.toml sets a real one."
@@ -367,7 +338,7 @@ def _openai_body(endpoint: str, models: Sequence[str]) -> dict[str, Any]:
     properties = fields | (SAMPLING if endpoint in GENERATING else {})
     if models:
         properties["model"] = STRING | {"examples": models}
-    body: dict[str, Any] = {"schema": {"type": "object", "required": list(fields), "properties": properties}}
+    body: dict[str, Any] = {"schema": _object(list(fields), **properties)}
     if endpoint in examples.OPENAI:
         body["examples"] = {
             name: {"value": {"model": name, **examples.OPENAI[endpoint]}} for name in models or ["NAME"]
