@@ -4,6 +4,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
@@ -24,31 +25,11 @@ JSON: Final = b"application/json"
 """Without a charset: some clients show an error's text only for exactly this type."""
 TEXT: Final = b"text/plain; charset=utf-8"
 RETRY_AFTER: Final = b"retry-after: 1\r\n"
-REASONS: Final = {
-    200: b"OK",
-    201: b"Created",
-    202: b"Accepted",
-    303: b"See Other",
-    307: b"Temporary Redirect",
-    400: b"Bad Request",
-    401: b"Unauthorized",
-    403: b"Forbidden",
-    404: b"Not Found",
-    405: b"Method Not Allowed",
-    408: b"Request Timeout",
-    409: b"Conflict",
-    413: b"Content Too Large",
-    415: b"Unsupported Media Type",
+_STATUSES: Final = (200, 201, 202, 303, 307, 400, 401, 403, 404, 405, 408, 409, 415, 429, 431, *range(500, 505), 507)
+REASONS: Final = {status: HTTPStatus(status).phrase.encode() for status in _STATUSES} | {
+    413: b"Content Too Large",  # Python has this name and the next only from 3.13 on
     422: b"Unprocessable Content",
-    429: b"Too Many Requests",
-    431: b"Request Header Fields Too Large",
     499: b"Client Closed Request",
-    500: b"Internal Server Error",
-    501: b"Not Implemented",
-    502: b"Bad Gateway",
-    503: b"Service Unavailable",
-    504: b"Gateway Timeout",
-    507: b"Insufficient Storage",
 }
 
 
