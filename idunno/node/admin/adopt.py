@@ -22,7 +22,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.api import EnrollResponse
 from idunno.node.admin import identity_switch
 from idunno.node.admin.init_and_join import Newcomer, create_log, enroll
-from idunno.node.admin.new_cluster import now_ms
+from idunno.node.admin.new_cluster import carry_out, now_ms
 from idunno.node.admin.recover import locked
 from idunno.node.admin.survivors import blocks_of
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig, load_config, save_config
@@ -70,8 +70,7 @@ def adopt(
         plan = identity_switch.Plan.of("adopt", recovery, response.cluster, old.cluster, parties, list(NAMES), at)
         config = replace(config, name=response.name)
         identity_switch.prepare(directory, plan, lambda place: _fill(place, config, newcomer, ca_pem, response), step)
-        identity_switch.decide(directory, step)
-        identity_switch.finish(directory, step)
+        carry_out([directory], step)
         return _result(directory, plan, good, bad)
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import socket
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -149,7 +150,14 @@ def join(
     directory}."""
     config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, **settings)
     check_empty(directory)
-    return run_async(_join(address, token, directory, config))
+    newcomer, ca_pem, response = run_async(enroll(address, token, directory, config))
+    config = replace(config, name=response.name)  # the name that it got at the first attempt to join
+    held = Secrets(ca_pem, response.certificate_pem, newcomer.key_pem, response.cluster_key)
+    make_directory(directory, config, held, KnownPeers(response.members))
+    run_async(create_log(directory, None))
+    write_identity(directory, Identity(1, response.cluster, newcomer.node))
+    (directory / JOINING_FILE).unlink()
+    return {"cluster": response.cluster, "node": newcomer.node, "name": config.name, "directory": str(directory)}
 
 
 def existing(directory: Path, token: str | None) -> dict[str, str] | None:
@@ -214,17 +222,6 @@ def _begun(directory: Path, ca_fingerprint: bytes) -> Iterator[Newcomer]:
         raise
 
 
-async def _join(address: str, token: str, directory: Path, config: NodeConfig) -> dict[str, str]:
-    newcomer, ca_pem, response = await enroll(address, token, directory, config)
-    config = replace(config, name=response.name)  # the name that it got at the first attempt to join
-    held = Secrets(ca_pem, response.certificate_pem, newcomer.key_pem, response.cluster_key)
-    make_directory(directory, config, held, KnownPeers(response.members))
-    await create_log(directory, None)
-    write_identity(directory, Identity(1, response.cluster, newcomer.node))
-    (directory / JOINING_FILE).unlink()
-    return {"cluster": response.cluster, "node": newcomer.node, "name": config.name, "directory": str(directory)}
-
-
 async def enroll(
     address: str, token: str, directory: Path, config: NodeConfig, *, before: str = ""
 ) -> tuple[Newcomer, bytes, EnrollResponse]:
@@ -277,7 +274,5 @@ async def _enroll(
 
 
 def default_name(listen: str) -> str:
-    import socket
-
     _, port = parse_address(listen)
     return check_label("node", f"{socket.gethostname().split('.')[0][:50]}-{port}")

@@ -13,9 +13,10 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -137,24 +138,8 @@ def prepare(
     founders: Sequence[Founder], new: NewCluster, machine: ClusterStateMachine, term: int, step: identity_switch.Step
 ) -> list[identity_switch.Plan]:
     """Make `recovered.new/` in every directory."""
-    plans = []
-    parties = [identity_switch.Party(founder.record.node, founder.record.name) for founder in founders]
-    at = iso_time(new.at_ms)
-    for founder, record in zip(founders, new.nodes, strict=True):
-        names = [IDENTITY_FILE, "log", "ca.pem", "node.pem", "node.key", "cluster.key", PEERS_FILE]
-        names += ["ca.key"] if record.voter else []
-        names += [RECOVERED_FILE] if new.past else []
-        names += [CONFIG_FILE] if founder.config is not None else []
-        plan = identity_switch.Plan.of(new.what, new.recovery, new.cluster, founder.before, parties, names, at)
-        identity_switch.prepare(founder.directory, plan, _filler(new, record, machine, term, founder.config), step)
-        plans.append(plan)
-    return plans
 
-
-def _filler(
-    new: NewCluster, record: NodeRecord, machine: ClusterStateMachine, term: int, config: NodeConfig | None
-) -> Callable[[Path], None]:
-    def fill(place: Path) -> None:
+    def fill(record: NodeRecord, config: NodeConfig | None, place: Path) -> None:
         certificate, key_pem = new.keys[record.node]
         ca_key_pem = new.authority.ca_key_pem if record.voter else None
         held = Secrets(new.authority.ca_pem, certificate, key_pem, new.cluster_key, ca_key_pem)
@@ -168,7 +153,18 @@ def _filler(
         head = snapshot_file.Head(Index(machine.index), Term(term), voters, Index(machine.index))
         asyncio.run(write_log(place, head, machine.capture()))
 
-    return fill
+    plans = []
+    parties = [identity_switch.Party(founder.record.node, founder.record.name) for founder in founders]
+    at = iso_time(new.at_ms)
+    for founder, record in zip(founders, new.nodes, strict=True):
+        names = [IDENTITY_FILE, "log", "ca.pem", "node.pem", "node.key", "cluster.key", PEERS_FILE]
+        names += ["ca.key"] if record.voter else []
+        names += [RECOVERED_FILE] if new.past else []
+        names += [CONFIG_FILE] if founder.config is not None else []
+        plan = identity_switch.Plan.of(new.what, new.recovery, new.cluster, founder.before, parties, names, at)
+        identity_switch.prepare(founder.directory, plan, partial(fill, record, founder.config), step)
+        plans.append(plan)
+    return plans
 
 
 async def write_log(place: Path, head: snapshot_file.Head, content: Iterator[bytes]) -> None:

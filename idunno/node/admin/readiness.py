@@ -12,7 +12,7 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -25,7 +25,7 @@ from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import has_left
 from idunno.node.services.announcements import to_terminal
 from idunno.node.system.cores import usable_cores
-from idunno.wire.calls import Method
+from idunno.wire.calls import A, Method, Q
 from idunno.wire.rpc import connect_unix
 
 READY_TIMEOUT_S: Final = 60.0
@@ -38,9 +38,6 @@ VIEW_S: Final = 2.0
 CALL_S: Final = 10.0
 POLL_S: Final = 0.1
 ALL_LEFT: Final = "all nodes here have left their cluster: `idunno down --purge` deletes what is left of them"
-
-Q = TypeVar("Q", bound=msgspec.Struct)
-A = TypeVar("A", bound=msgspec.Struct)
 
 
 class NodeView(msgspec.Struct, frozen=True):

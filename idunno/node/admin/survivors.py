@@ -209,11 +209,8 @@ async def small_missing(directories: Iterable[Path], wanted: Iterable[BlockId]) 
     """The small contents in `wanted` that none of the directories holds."""
     missing = set(wanted)
     for directory in directories:
-        async with _read_only(directory) as disk:
-            store = SmallStore(disk, _at_once)
-            await store.open()
+        async with _store(directory, read_only=True) as store:
             missing = {block for block in missing if block not in store or await store.get(block) is None}
-            await store.close()
     return missing
 
 
@@ -239,13 +236,10 @@ async def add_smalls(directory: Path, contents: Iterable[list[tuple[BlockId, byt
 
 
 async def _copy(store: SmallStore, source: Path, lacking: list[BlockId]) -> None:
-    async with _read_only(source) as disk:
-        other = SmallStore(disk, _at_once)
-        await other.open()
+    async with _store(source, read_only=True) as other:
         for at in range(0, len(lacking), SMALLS_AT_ONCE):
             found = [(block, await other.get(block)) for block in lacking[at : at + SMALLS_AT_ONCE]]
             await _keep(store, ((block, content) for block, content in found if content is not None))
-        await other.close()
 
 
 async def _keep(store: SmallStore, contents: Iterable[tuple[BlockId, bytes]]) -> None:
@@ -257,9 +251,10 @@ async def _keep(store: SmallStore, contents: Iterable[tuple[BlockId, bytes]]) ->
 
 
 @asynccontextmanager
-async def _store(directory: Path) -> AsyncIterator[SmallStore]:
+async def _store(directory: Path, *, read_only: bool = False) -> AsyncIterator[SmallStore]:
     with closing(ThreadOffload(1, "small")) as offload:
-        store = SmallStore(RealDisk(str(directory), offload), _at_once)
+        disk = RealDisk(str(directory), offload)
+        store = SmallStore(ReadOnlyDisk(disk) if read_only else disk, _at_once)
         await store.open()
         try:
             yield store
