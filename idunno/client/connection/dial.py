@@ -21,7 +21,6 @@ import os
 import secrets
 import shutil
 import ssl
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -50,7 +49,6 @@ from idunno.client.connection.locate import (
 from idunno.client.connection.session import Dial, Link
 from idunno.coordinator.api import ENROLL, HELLO, MEMBERS, Enroll, EnrollResponse, Hello, Members
 from idunno.wire.attempts import Attempts
-from idunno.wire.client_session import Connection
 from idunno.wire.rpc import connect_tcp, connect_unix
 
 
@@ -107,21 +105,22 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
     if fingerprint(hello.ca_pem) != parsed.ca_fingerprint:
         raise Unauthenticated(f"{address} does not belong to the cluster that this token is for: check the address")
     directory = login_directory(at_home, host, port)
-    begun = _Begun(directory, parsed.ca_fingerprint, name)
-
-    def connect(context: ssl.SSLContext) -> Awaitable[Connection]:
-        return connect_tcp(host, port, context, timeout_s=timeout_s)
-
-    known_key = await _key_in_use(at_home, name, hello.ca_pem, connect, timeout_s)
-    key_pem, csr_pem = begun.key(
-        lambda: make_key_and_csr(name) if known_key is None else (known_key, make_csr(known_key, name))
-    )
-    request = Enroll(token=token, csr_pem=csr_pem, name=name)
+    begun = directory.with_name(f".{directory.name}.key")
+    known_key = await _key_in_use(at_home, name, hello.ca_pem, host, port, timeout_s)
+    key = begun_key = _begun_key(begun, parsed.ca_fingerprint, name)
+    if key is None:
+        pair = make_key_and_csr(name) if known_key is None else (known_key, make_csr(known_key, name))
+        key = _Key(parsed.ca_fingerprint, name, *pair)
+        begun.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        begun.unlink(missing_ok=True)
+        with naming(begun):
+            _write(begun, msgspec.msgpack.encode(key))
+    request = Enroll(token=token, csr_pem=key.csr_pem, name=name)
     try:
         response = await _enrolled(host, port, client_context(None, None, hello.ca_pem), request, timeout_s)
     except IdunnoError as error:
-        if begun.is_new and not error.may_have_happened:
-            begun.end()
+        if begun_key is None and not error.may_have_happened:  # the cluster cannot know of the key
+            begun.unlink(missing_ok=True)
         if isinstance(error, Conflict):
             raise Conflict(
                 f"{error}; log in under another name: `idunno login {address} --token TOKEN --name {name}-2`"
@@ -131,21 +130,15 @@ async def login(address: str, token: str, name: str, at_home: Path, timeout_s: f
     files = {
         "ca.pem": hello.ca_pem,
         "client.pem": response.certificate_pem,
-        "client.key": key_pem,
+        "client.key": key.key_pem,
         LOGIN_FILE: msgspec.json.format(msgspec.json.encode(about)),
     }
     _keep(directory, files)
-    begun.end()
+    begun.unlink(missing_ok=True)
     return about
 
 
-async def _key_in_use(
-    at_home: Path,
-    name: str,
-    ca_pem: bytes,
-    connect: Callable[[ssl.SSLContext], Awaitable[Connection]],
-    timeout_s: float,
-) -> bytes | None:
+async def _key_in_use(at_home: Path, name: str, ca_pem: bytes, host: str, port: int, timeout_s: float) -> bytes | None:
     """The key of an earlier login to that cluster under that name, if its certificate is still
     accepted (rule 5)."""
     from idunno.wire.certificates import client_context
@@ -153,7 +146,7 @@ async def _key_in_use(
     for directory in _logins_of(at_home, name, ca_pem):
         try:
             context = client_context(str(directory / "client.pem"), str(directory / "client.key"), ca_pem)
-            async with await connect(context) as link:
+            async with await connect_tcp(host, port, context, timeout_s=timeout_s) as link:
                 await link.call(MEMBERS, Members(), timeout_s=timeout_s)
             return (directory / "client.key").read_bytes()
         except (FileNotFoundError, InvalidArgument, Unauthenticated, PermissionDenied):
@@ -196,36 +189,13 @@ class _Key(msgspec.Struct, frozen=True):
     csr_pem: bytes
 
 
-class _Begun:
-    """The file that a login keeps while it is in progress (rule 4)."""
-
-    def __init__(self, directory: Path, ca_fingerprint: bytes, name: str) -> None:
-        self.is_new = False  # True: the cluster cannot know of the key yet
-        self._path = directory.with_name(f".{directory.name}.key")
-        self._ca_fingerprint, self._name = ca_fingerprint, name
-
-    def key(self, make: Callable[[], tuple[bytes, bytes]]) -> tuple[bytes, bytes]:
-        """The key and the certificate request of a login that was cut off, or else new ones from
-        `make`.
-
-        Raises OSError.
-        """
-        try:
-            before = msgspec.msgpack.decode(self._path.read_bytes(), type=_Key)
-            if (before.ca_fingerprint, before.name) == (self._ca_fingerprint, self._name):
-                return before.key_pem, before.csr_pem
-        except (FileNotFoundError, msgspec.MsgspecError):
-            pass  # then the cluster cannot know of a key either
-        made = _Key(self._ca_fingerprint, self._name, *make())
-        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._path.unlink(missing_ok=True)
-        with naming(self._path):
-            _write(self._path, msgspec.msgpack.encode(made))
-        self.is_new = True
-        return made.key_pem, made.csr_pem
-
-    def end(self) -> None:
-        self._path.unlink(missing_ok=True)
+def _begun_key(path: Path, ca_fingerprint: bytes, name: str) -> _Key | None:
+    """The key that a login which was cut off has left at `path` (rule 4). Raises OSError."""
+    try:
+        before = msgspec.msgpack.decode(path.read_bytes(), type=_Key)
+    except (FileNotFoundError, msgspec.MsgspecError):
+        return None  # then the cluster cannot know of a key either
+    return before if (before.ca_fingerprint, before.name) == (ca_fingerprint, name) else None
 
 
 async def _enrolled(host: str, port: int, context: ssl.SSLContext, request: Enroll, timeout_s: float) -> EnrollResponse:
