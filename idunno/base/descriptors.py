@@ -238,3 +238,12 @@ def start_writing(descriptor: int, offset: int, length: int) -> None:
     queue is full."""
     if (sync_file_range := _find()) is not None:
         sync_file_range(descriptor, offset, length, _WRITE)
+
+
+def sync_directory(full: str) -> None:
+    """Make the names in a directory durable."""
+    descriptor = os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import IO
 
+from idunno.base.descriptors import sync_directory
 from idunno.base.errors import Corrupt, NotFound
 from idunno.base.tasks import in_thread
 from idunno.client.files.local_files import replacing
@@ -75,8 +76,4 @@ def _make(folder: Path) -> None:
     if folder.is_dir():
         return
     folder.mkdir(mode=0o700, exist_ok=True)
-    parent = os.open(folder.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(parent)
-    finally:
-        os.close(parent)
+    sync_directory(str(folder.parent))

@@ -18,6 +18,7 @@ from typing import Any
 
 from blake3 import blake3
 
+from idunno.base.descriptors import sync_directory
 from idunno.base.times import iso_time
 from idunno.coordinator.api import EnrollResponse
 from idunno.node.admin import identity_switch
@@ -38,7 +39,6 @@ from idunno.node.directory.identity import (
 )
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
-from idunno.node.system.disk import sync_directory
 
 NAMES = (IDENTITY_FILE, "log", "ca.pem", "node.pem", "node.key", "cluster.key", PEERS_FILE, CONFIG_FILE)
 READ_BYTES = 1024 * 1024

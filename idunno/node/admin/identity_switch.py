@@ -17,10 +17,11 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.descriptors import sync_directory
 from idunno.base.errors import Conflict, Corrupt, Incompatible
 from idunno.base.ids import NodeId
 from idunno.node.directory.identity import DECIDED, IDENTITY_FILE
-from idunno.node.system.disk import replace_file, sync_directory
+from idunno.node.system.disk import replace_file
 
 PREPARED: Final = "recovered.new"
 PLAN_FILE: Final = "plan.json"

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import msgspec
 
+from idunno.base.descriptors import sync_directory
 from idunno.base.errors import Conflict, DiskFailed, InvalidArgument
 from idunno.coordinator.api import Member
 from idunno.models.hosted.needs import NO_LABELS, checked_labels
@@ -57,7 +58,7 @@ from idunno.node.members.recovered_cluster import load_succession
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
-from idunno.node.system.disk import replace_file, sync_directory
+from idunno.node.system.disk import replace_file
 from idunno.wire.calls import Empty
 
 NODES_MAX: Final = 100

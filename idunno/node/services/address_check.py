@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from typing import Final, cast
 
 from idunno.base.errors import InvalidArgument, Unauthenticated, Unavailable
@@ -107,10 +107,8 @@ async def echoing(host: str, port: int, nonce: bytes) -> AsyncIterator[None]:
         except OSError as error:
             text = f"cannot listen on UDP {host}:{port}: {reason(error)}; choose another --listen"
             raise Unavailable(text) from None
-        try:
+        with closing(endpoint):
             yield
-        finally:
-            endpoint.close()
     finally:
         server.close()
         for connection in list(connections):
@@ -186,11 +184,9 @@ async def _try_udp(host: str, port: int, nonce: bytes) -> bool:
     transport, asking = await asyncio.get_running_loop().create_datagram_endpoint(
         lambda: _Probe(nonce), remote_addr=(host, port)
     )
-    try:
+    with closing(transport):
         while True:
             transport.sendto(nonce)
             done, _ = await asyncio.wait([asking.answered], timeout=UDP_AGAIN_S)
             if done:
                 return asking.answered.result()
-    finally:
-        transport.close()

@@ -25,6 +25,7 @@ from idunno.base.descriptors import (
     read_direct,
     read_view,
     start_writing,
+    sync_directory,
     write,
     write_direct,
 )
@@ -301,11 +302,8 @@ class RealDisk:
         await self._do("sync", path, lambda: sync_directory(full))
 
     async def space(self) -> Space:
-        def stat() -> Space:
-            found = os.statvfs(self._root)
-            return Space(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
-
-        return await self._do("stat", ".", stat)
+        found = await self._do("stat", ".", lambda: os.statvfs(self._root))
+        return Space(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
 
 
 def _open(full: str, flags: int, *, direct: bool) -> int:
@@ -321,14 +319,6 @@ def _open(full: str, flags: int, *, direct: bool) -> int:
 def _close_unwanted(opening: asyncio.Future[int]) -> None:
     if not opening.cancelled() and opening.exception() is None:
         os.close(opening.result())
-
-
-def sync_directory(full: str) -> None:
-    descriptor = os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def replace_file(full: str, data: Buffer, mode: int = 0o600) -> None:
