@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 class Serving:
-    """The node's side of online serving. `key`: the path of the node's private key."""
+    """The node's side of online serving. The platform must be able to start a gateway."""
 
     def __init__(
         self, node: NodeContext, config: NodeConfig, platform: Platform, agent: Agent, certificate: HttpCertificate

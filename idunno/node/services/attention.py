@@ -78,8 +78,7 @@ class BrokenApplication(NamedTuple):
 def attention(
     status: StatusResponse, members: Sequence[Member], seen: StatusInputs, since: Mapping[str, float]
 ) -> list[Attention]:
-    """One entry for each problem. `since`: when each member entered its state, by name.
-    `rolled_back`: each with its time. `reported`: what single nodes know (features/health/)."""
+    """One entry for each problem. `since`: when each member entered its state, by name."""
     now = seen.now_ms / 1000
     waiting = [model for model in seen.unready if model.has_failed or now - model.since >= NO_WORKER_S]
     # While a version is retried, its state in the registry alternates. The nodes' reports do not.

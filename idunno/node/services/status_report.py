@@ -75,7 +75,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     broken: Sequence[BrokenApplication] = ()
     schedules: Sequence[ScheduleInfo] = ()
     http_warnings: Sequence[str] = ()
-    reported: Sequence[Attention] = ()  # the problems that single nodes know
+    reported: Sequence[Attention] = ()  # the problems that single nodes know (features/health/)
     awaited: Sequence[str] = ()  # the reports and loads that are outstanding
 
 

@@ -27,11 +27,7 @@ time runs slower until then."""
 
 
 class Clocks:
-    """The cluster's time as this node knows it.
-
-    `members` counts the members. `wall_ms` is this machine's clock, and `steady_ms` a monotonic
-    one. None: the loop's.
-    """
+    """The cluster's time as this node knows it. Without a steady clock, it uses the loop's."""
 
     def __init__(
         self, machine: ClusterStateMachine, membership: Membership, known: MemberDirectory, platform: Platform
