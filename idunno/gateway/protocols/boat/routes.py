@@ -12,6 +12,7 @@ import msgspec
 
 from idunno.base.aliases import DEFAULT, ECHO
 from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
+from idunno.base.structs import decode_json
 from idunno.features.durable.routes import location
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.applications.core.runs import ApplicationResponse
@@ -64,10 +65,7 @@ async def _status(request: Request, clients: UserClients) -> None:
 
 
 async def _control(request: Request, clients: UserClients) -> None:
-    try:
-        command = msgspec.json.decode(request.body, type=_Control).cmd
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise Refused(str(error)) from None
+    command = decode_json(request.body, _Control, Refused).cmd
     if command != "exit":
         raise Refused("the only command is exit")
     async with clients.cluster(request) as cluster:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
-from idunno.base.structs import json_or_text
+from idunno.base.structs import decode_json, json_or_text
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import ApplicationResponse
@@ -196,10 +196,7 @@ def _output(value: bytes) -> Any:
 def _read(body: bytes | msgspec.Raw, kind: Any) -> Any:
     if len(body) > JSON_BYTES_MAX:
         raise JsonError(f"a query has at most {JSON_BYTES_MAX} bytes; POST /models/NAME takes more")
-    try:
-        return msgspec.json.decode(body, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise JsonError(error) from None
+    return decode_json(body, kind, JsonError)
 
 
 def _body(inputs: Iterable[msgspec.Raw], input_type: str) -> Body:

@@ -20,6 +20,7 @@ import msgspec
 from idunno.base.aliases import SERVICE
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import ENDPOINT
+from idunno.base.structs import decode_json
 from idunno.base.version import VERSION
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import Unsupported
@@ -522,7 +523,6 @@ def _runtime(info: ModelInfo, version: int) -> dict[str, Any]:
 def _read(body: bytes, kind: type[T]) -> T:
     if len(body) > JSON_BYTES_MAX:
         raise InvalidArgument(f"this route takes at most {JSON_BYTES_MAX} bytes; /api/v1/serve/NAME takes more")
-    try:
-        return msgspec.json.decode(body, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidArgument(f"the body is not the JSON that this route takes: {error}") from None
+    return decode_json(
+        body, kind, lambda why: InvalidArgument(f"the body is not the JSON that this route takes: {why}")
+    )

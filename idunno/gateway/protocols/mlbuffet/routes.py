@@ -16,6 +16,7 @@ import msgspec
 from idunno.base.aliases import ONNX
 from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import check_label
+from idunno.base.structs import decode_json
 from idunno.client.serving import removals
 from idunno.client.serving.descriptions import describe, description
 from idunno.features.dashboard.api import Metric
@@ -202,10 +203,7 @@ class Inferrer:
     async def describe(self, request: Request, name: str) -> None:
         no_json, no_key = "No json data provided {model_description:string}", "No model_description provided"
         text = json_value(request, "model_description", no_json, no_key)
-        try:
-            summary = msgspec.json.decode(text, type=str)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
-            raise Refused("model_description must be a string") from None
+        summary = decode_json(text, str, lambda _: Refused("model_description must be a string"))
         async with self._clients.cluster(request) as cluster:
             await describe(cluster, self._found(name), summary)
         respond(request)
@@ -320,10 +318,7 @@ def json_value(request: Request, key: str, no_json: str, no_key: str) -> bytes:
     """A part of the JSON object in the body, as JSON."""
     if len(request.body) > JSON_BYTES_MAX:
         raise Refused(f"JSON has at most {JSON_BYTES_MAX} bytes here; POST /models/NAME of idunno takes more")
-    try:
-        found = msgspec.json.decode(request.body, type=dict[str, msgspec.Raw])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise Refused(no_json) from None
+    found = decode_json(request.body, dict[str, msgspec.Raw], lambda _: Refused(no_json))
     if key not in found:
         raise Refused(no_key)
     return bytes(found[key])

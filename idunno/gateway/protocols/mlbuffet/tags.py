@@ -9,10 +9,9 @@ from datetime import datetime
 from pathlib import PurePosixPath
 from typing import Final
 
-import msgspec
-
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
+from idunno.base.structs import decode_json
 from idunno.client.serving.descriptions import check_description, describe, description
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import Unsupported
@@ -125,10 +124,7 @@ class Tags(Inferrer):
 
     async def set_default(self, request: Request, name: str) -> None:
         text = json_value(request, "default", "No json data provided {default:string}", "No default value provided")
-        try:
-            version = msgspec.json.decode(text, type=int)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
-            raise Refused("Default value must be an integer") from None
+        version = decode_json(text, int, lambda _: Refused("Default value must be an integer"))
         model = self._found(name)
         async with self._clients.cluster(request) as cluster, noting_new_owner(request, cluster, model):
             await cluster.rollback(model, downloads.version_number(str(version)))

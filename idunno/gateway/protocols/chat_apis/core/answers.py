@@ -16,6 +16,7 @@ import msgspec
 from msgspec import UNSET, Struct
 
 from idunno.base.errors import IdunnoError
+from idunno.base.structs import decode_json
 from idunno.base.text import join_notes
 from idunno.gateway.protocols.chat_apis.core.requests import Json
 from idunno.models.openai import ApiError
@@ -144,10 +145,7 @@ class Writer(ABC):
 
     def feed(self, data: bytes) -> Events:
         """Raises ApiError."""
-        try:
-            chunk = msgspec.json.decode(data, type=_Chunk)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise bad_answer(f"is not a chat completion: {error}") from error
+        chunk = decode_json(data, _Chunk, lambda why: bad_answer(f"is not a chat completion: {why}"))
         self.usage = chunk.usage or self.usage
         for choice in (chunk.choices or [])[:1]:
             delta = choice.message or choice.delta or _Delta()

@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.structs import decode_json
 
 FILE: Final = "file:"
 UNSUPPORTED_SETTINGS: Final = ("ensemble_scheduling", "sequence_batching", "reshape", "label_filename")
@@ -38,10 +39,7 @@ def _parameters(body: bytes) -> dict[str, Any]:
     """Clients send an empty body, or JSON with more than anybody needs. Raises InvalidArgument."""
     if not body.strip():
         return {}
-    try:
-        given = msgspec.json.decode(body, type=_Load).parameters
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidArgument(f"the body is not a JSON object: {error}") from error
+    given = decode_json(body, _Load, lambda why: InvalidArgument(f"the body is not a JSON object: {why}")).parameters
     return given if isinstance(given, dict) else {}
 
 
