@@ -83,10 +83,7 @@ class NodeLink:
     def on_readable(self) -> None:
         assert self.gateway is not None
         try:
-            for _ in range(READS_MAX):
-                packet = self._packets.receive()
-                if packet is None:
-                    return
+            for packet in itertools.islice(iter(self._packets.receive, None), READS_MAX):
                 self._handle_packet(self.gateway, packet)
         except Ended:
             self.gateway.on_node_lost()

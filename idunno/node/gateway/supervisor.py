@@ -15,7 +15,8 @@ import asyncio
 import logging
 import os
 import socket
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -426,7 +427,7 @@ class GatewaySupervisor:
         assert self._packets is not None
         self._last_message_s = asyncio.get_running_loop().time()
         try:
-            for packet in _receive_packets(self._packets, READS_MAX):
+            for packet in islice(iter(self._packets.receive, None), READS_MAX):
                 try:
                     self._handle_packet(packet)
                 finally:
@@ -475,11 +476,3 @@ class GatewaySupervisor:
         invitation = await get_invitation(node)
         if invitation.port:
             self._send(Invited(node, invitation))
-
-
-def _receive_packets(packets: Packets, limit: int) -> Iterator[Packet]:
-    for _ in range(limit):
-        packet = packets.receive()
-        if packet is None:
-            return
-        yield packet
