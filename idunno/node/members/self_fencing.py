@@ -120,13 +120,8 @@ class SelfFencing:
             self._tasks.begin(self._begin_again(boot), "begin again")
 
     async def _begin_again(self, boot: int) -> None:
-        while boot > self._boot:
-            try:
-                await self._disk.replace(BOOT_FILE, str(boot).encode())
-                break
-            except IdunnoError as error:
-                log.warning("could not save the boot number", extra={"boot": boot, "problem": str(error)})
-                await asyncio.sleep(WRITE_AGAIN_S)
+        if boot > self._boot:
+            await self._save(BOOT_FILE, str(boot).encode(), "could not save the boot number", boot=boot)
         log.warning("the node restarts", extra={"node_id": self._me, "boot": self._boot})
         self._end(True)
 
@@ -134,15 +129,17 @@ class SelfFencing:
         text = f"{why}; {replacement_steps(self._name)}"
         log.error("node is in quarantine", extra={"node_id": self._me, "problem": text})
         self._refuse(text)
-        self._tasks.begin(self._remember(text), "quarantine")
+        saving = self._save(QUARANTINE_PATH, text.encode()[:WHY_BYTES_MAX], "could not save the quarantine")
+        self._tasks.begin(saving, "quarantine")
 
-    async def _remember(self, text: str) -> None:
+    async def _save(self, path: str, content: bytes, warning: str, **fields: object) -> None:
+        """Write a file, again and again until the disk takes it."""
         while True:
             try:
-                await self._disk.replace(QUARANTINE_PATH, text.encode()[:WHY_BYTES_MAX])
+                await self._disk.replace(path, content)
                 return
             except IdunnoError as error:
-                log.warning("could not save the quarantine", extra={"problem": str(error)})
+                log.warning(warning, extra={**fields, "problem": str(error)})
                 await asyncio.sleep(WRITE_AGAIN_S)
 
     async def stop(self) -> None:
