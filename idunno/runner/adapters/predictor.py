@@ -7,7 +7,6 @@ import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +19,7 @@ from idunno.inputs.tensors.feeds import Group, origin_of
 from idunno.models import parameters
 from idunno.models.invocations import encode_error
 from idunno.models.kinds.interface import IMAGE_FORMS, ROW_WISE, Predictor, RowsRejected, Truncation
-from idunno.models.openai import INVOCATIONS, PREDICT, STREAM, Call, Handler, Reply, SlotReport, Steps, finish
+from idunno.models.openai import INVOCATIONS, PREDICT, STREAM, Call, Handler, Reply, Steps, finish
 from idunno.models.signature import Signature
 from idunno.runner.adapters.batches import (
     InvalidOutput,
@@ -35,14 +34,13 @@ from idunno.runner.adapters.batches import (
     items_of,
     row_labels,
 )
+from idunno.runner.adapters.built_in import extended
 from idunno.runner.adapters.code_errors import reason
-from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor, explainer_in
 from idunno.runner.adapters.signature import with_declared
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.contributions import Contributions
 from idunno.runner.interface.model import ROWS_MAX, BatchRejected, CallContext, Model, OutputRejected, Results
 from idunno.runner.interface.outputs import Columns
-from idunno.runner.interface.web import WebApp
 
 FILES_MAX: Final = 16
 """The limit of images or files in one batch. Their size is unknown."""
@@ -52,38 +50,17 @@ COLLECTED_MAX: Final = 1_000_000
 """The limit of chunks collected into one response. An endless stream must not take all memory."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CachingPredictor(ExplainingPredictor):
-    """A chat model that reports which prompts it has cached."""
-
-    slots: Callable[[], SlotReport]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WebPredictor(ExplainingPredictor):
-    """A web app. Its `predict` posts rows to its declared route."""
-
-    web: WebApp
-    route: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ValidatingPredictor(ExplainingPredictor):
-    """Code whose rows may be instances of a pydantic class."""
-
-    validated: list[str]  # as in Signature
-
-
 class PredictorModel(Model):
     def __init__(self, predictor: Predictor, folder: Path) -> None:
+        predictor = extended(predictor)
         self.predictor, self._folder = predictor, folder
-        self._restore = predictor.restore if isinstance(predictor, RestoringPredictor) else None
+        self._restore = predictor.restore
         # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
-        self.takes_any_strides = isinstance(predictor, RestoringPredictor)
+        self.takes_any_strides = predictor.restore is not None
         self.checks_cells = predictor.independent == ROW_WISE
-        self.explainer = explainer_in(predictor)
-        self.slots = predictor.slots if isinstance(predictor, CachingPredictor) else None
-        self.web = predictor.web if isinstance(predictor, WebPredictor) else None
+        self.explainer = predictor.explainer
+        self.slots = predictor.slots
+        self.web = predictor.web
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams

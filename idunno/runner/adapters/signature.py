@@ -32,7 +32,7 @@ from idunno.models.signature import (
     takes_frame,
     takes_raw,
 )
-from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor, explainer_in
+from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runner.interface.axes import Length
 from idunno.runner.interface.signature import MODEL, TYPES, signature_of
 
@@ -56,7 +56,7 @@ class _Argument:
     shape: Sequence[Length]
 
 
-def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -> Signature:
+def signature_for(kind: str, predictor: BuiltInPredictor, files: Mapping[str, bytes]) -> Signature:
     """The signature before the batch-invariance check. `files`: the model's metadata files. Raises
     InvalidArgument for an error in model.toml."""
     settings = model_toml.read(files[model_toml.NAME]) if model_toml.NAME in files else Parts()
@@ -67,9 +67,8 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     parts = _parts(specs, settings) if not whole else ()
     labels = settings.labels or (() if settings.labels_file else tuple(predictor.labels))
     merged = replace(settings, inputs=parts, outputs=(), labels=labels)
-    if isinstance(predictor, ExplainingPredictor):
-        merged = replace(merged, missing_number=None) if predictor.applies_missing else merged
-        merged = replace(merged, offset="") if predictor.applies_offset else merged
+    merged = replace(merged, missing_number=None) if predictor.applies_missing else merged
+    merged = replace(merged, offset="") if predictor.applies_offset else merged
     made, _ = signature_of(list(map(_argument, specs)), [_argument(ANY_OUTPUT)], files, kind=kind, settings=merged)
     inputs = [_merge_specs(spec, settled) for spec, settled in zip(specs, made.inputs, strict=True)]
     is_single = all(spec.batch_axis is None for spec in inputs)
@@ -90,12 +89,11 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     made = replace(made, schema=_schema(predictor, made, settings))
     if unknown := [name for name in settings.parameters if all(one.name != name for one in predictor.parameters)]:
         raise InvalidArgument(f"{model_toml.NAME}: parameters names {listed(unknown)}, which the model does not take")
-    if settings.categories and not isinstance(predictor, RestoringPredictor):
+    if settings.categories and predictor.restore is None:
         raise InvalidArgument(f"{model_toml.NAME}: categories is only for a LightGBM model")
     missing = "" if settings.missing_number is None else str(settings.missing_number).removesuffix(".0")
     made = replace(made, categories=settings.categories, missing_number=missing, offset=settings.offset)
-    if isinstance(predictor, ExplainingPredictor):
-        made = replace(made, warnings=tuple(predictor.warnings))
+    made = replace(made, warnings=tuple(predictor.warnings))
     made = with_declared(made, predictor)
     if predictor.one_at_a_time:
         made = made.with_batching(made.batching.decide(Mode.ALONE, Reason.OTHER, predictor.one_at_a_time))
@@ -112,23 +110,23 @@ def _with_merging(signature: Signature, predictor: Predictor) -> Signature:
     return signature.with_batching(replace(policy, merged=merged, whole=not merged and predictor.form == "frame"))
 
 
-def with_declared(signature: Signature, predictor: Predictor) -> Signature:
+def with_declared(signature: Signature, predictor: BuiltInPredictor) -> Signature:
     """With the predictor's parameters, and what the input readers must preserve for it. None of
     that is part of `inputs`, so versions that an earlier release stored get it too, and its nodes
     still share their jobs."""
     if signature.batching.merged is None:
         signature = _with_merging(signature, predictor)
-    training = predictor.restore.training if isinstance(predictor, RestoringPredictor) else None
+    training = predictor.restore.training if predictor.restore is not None else None
     if training is not None and takes_raw(signature) and not (signature.schema or predictor.mlflow_version):
         signature = replace(signature, schema=tuple(predictor.schema))
     if signature.kind in CONTRIBUTION_KINDS:
-        why_not = explainer_in(predictor).why_not
+        why_not = predictor.explainer.why_not
         signature = replace(signature, contributions=not why_not, why_no_contributions=why_not)
     return replace(
         signature,
         nulls=predictor.form == "frame",
         training=training,
-        classes=tuple(predictor.classes) if isinstance(predictor, ExplainingPredictor) else (),
+        classes=tuple(predictor.classes),
         stated_version=predictor.stated_version,
         mlflow_version=predictor.mlflow_version,
         parameters=tuple(predictor.parameters),

@@ -26,7 +26,7 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, TensorSpec, takes_frame, takes_raw
 from idunno.runner.adapters import code_errors
-from idunno.runner.adapters.predictor import PredictorModel, ValidatingPredictor, WebPredictor
+from idunno.runner.adapters.predictor import PredictorModel
 from idunno.runner.adapters.signature import ANY_OUTPUT, signature_for
 from idunno.runner.batching import synthetic
 from idunno.runner.batching.invariance import Check
@@ -49,8 +49,8 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
         stepwise=predictor.stepwise,
         concurrency=predictor.concurrency,
         source=predictor.source or setup.source,
-        validated=tuple(predictor.validated) if isinstance(predictor, ValidatingPredictor) else (),
-        route=predictor.route if isinstance(predictor, WebPredictor) else "",
+        validated=tuple(predictor.validated),
+        route=predictor.route,
     )
     signature = with_endpoints(signature, predictor.handlers, setup.watchdog, may_probe=not setup.has_effects)
     signature = _with_databases(signature, setup.folder)

@@ -19,6 +19,7 @@ from idunno.models import model_toml
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import COMPILED, TensorSpec
 from idunno.runner.adapters.batches import batch_of
+from idunno.runner.adapters.built_in import extended
 from idunno.runner.adapters.signature import signature_for
 from idunno.runner.interface.signature import metadata_files
 from idunno.runner.patching import hooks
@@ -40,7 +41,7 @@ _COMPILING: Final = threading.RLock()
 def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], setup: Setup) -> Predictor:
     """`predictor` is complete: it returns what the `methods` of the library's `model` do, by output
     name ("": its only output), in any shape. Raises InvalidArgument for an error in model.toml."""
-    signature = setup.signature or signature_for("", predictor, metadata_files(setup.folder))
+    signature = setup.signature or signature_for("", extended(predictor), metadata_files(setup.folder))
     if not signature.accelerate:
         return _by_library(predictor, f"{model_toml.NAME} says accelerate = false")
     if setup.signature is None and not setup.prove:

@@ -1,13 +1,13 @@
 # Loads a GGUF model (docs/guides/chat.md).
 from __future__ import annotations
 
-from dataclasses import fields
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.openai import CHAT, COMPLETIONS, COUNT_ONLY, Call, Handler, Steps
-from idunno.runner.adapters.predictor import CachingPredictor
+from idunno.runner.adapters.built_in import extended
 from idunno.runner.interface import calls
 from idunno.runtimes.common.chat import chat_predictor
 from idunno.runtimes.common.demands import Demands
@@ -43,9 +43,8 @@ def load(setup: Setup) -> Predictor:
     handlers = {CHAT: chat, COMPLETIONS: complete} if header.template else {COMPLETIONS: complete}
     execution = f"llama.cpp runs {parts[0].name}, with {chosen.slots} slots of {chosen.context} tokens"
     predictor = chat_predictor(handlers, concurrency=chosen.slots, execution=execution)
-    settings = {field.name: getattr(predictor, field.name) for field in fields(predictor)}
     warnings = _template_warnings(chat) if header.template and setup.signature is None else []
-    return CachingPredictor(**settings, slots=engine.slots.report, warnings=warnings)
+    return replace(extended(predictor), slots=engine.slots.report, warnings=warnings)
 
 
 def _template_warnings(chat: Handler) -> list[str]:

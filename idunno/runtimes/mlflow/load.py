@@ -19,7 +19,7 @@ from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.parameters import shown_default
 from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec
-from idunno.runner.adapters.restoring import explainer_in
+from idunno.runner.adapters.built_in import extended
 from idunno.runner.interface.contributions import NO_EXPLAINER, Explainer
 from idunno.runtimes.boosters.load import xgboost_call
 from idunno.runtimes.common.row_wise import why_independent
@@ -33,8 +33,7 @@ from idunno.runtimes.tabular.predictor import (
     walk_through,
     with_classes,
     with_columns,
-    with_explainer,
-    with_settings,
+    with_findings,
 )
 from idunno.runtimes.tabular.walk import Walk
 
@@ -83,13 +82,13 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
     predictor = replace(_predictor(model, predict, setup.signature), samples=_samples(model))
     if walk is not None:
         predictor = _with_training(predictor, model, inner, walk)
-        if explainer_in(predictor) is NO_EXPLAINER:
+        if extended(predictor).explainer is NO_EXPLAINER:
             unknown = Explainer(why_not="the params of its signature may change its score")
             explainer = unknown if _parameters(model) else explainer_of(inner, walk)
-            predictor = with_explainer(
-                predictor, explainer, lambda call: _predictor(model, as_trained(walk, call), setup.signature)
+            predictor = with_findings(
+                predictor, walk, explainer, lambda call: _predictor(model, as_trained(walk, call), setup.signature)
             )
-        predictor = with_settings(with_classes(predictor, inner, {"": method}), walk)
+        predictor = with_classes(predictor, inner, {"": method})
     predictor = replace(
         predictor,
         independent="" if lists_targets(inner, method) else why_independent(inner),

@@ -7,7 +7,6 @@ Rule 2: the first load decides, and the signature keeps that. So stored versions
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import re
 import typing
@@ -20,7 +19,7 @@ from typing import Any, Final
 
 from idunno.base.text import some_of
 from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
-from idunno.runner.adapters.predictor import ValidatingPredictor
+from idunno.runner.adapters.built_in import BuiltInPredictor, public_fields
 from idunno.runtimes.common import openapi
 
 TRIAL_CHUNKS: Final = 4
@@ -29,7 +28,7 @@ TRIAL_CHUNKS: Final = 4
 
 def with_row_classes(found: Predictor, setup: Setup, inputs: Mapping[str, tuple[Callable[..., Any], str]]) -> Predictor:
     """`inputs`: for "predict" and "stream", the user's function and its parameter for the input."""
-    parts = {field.name: getattr(found, field.name) for field in dataclasses.fields(found)}
+    parts = public_fields(found)
     required = dict.fromkeys(one.name for one in found.parameters if one.required)
     validated, warnings = [], []
     for name, (function, parameter) in inputs.items():
@@ -54,7 +53,7 @@ def with_row_classes(found: Predictor, setup: Setup, inputs: Mapping[str, tuple[
             parts |= {"schema": openapi.columns(fields), "samples": openapi.samples(fields)}
         except Exception as error:  # noqa: BLE001 - a field of an arbitrary type has no schema
             warnings.append(f"{cls.__name__} has no JSON schema ({type(error).__name__}), so column types are inferred")
-    return ValidatingPredictor(**parts, validated=validated, warnings=warnings) if validated or warnings else found
+    return BuiltInPredictor(**parts, validated=validated, warnings=warnings)
 
 
 def _row_class(function: Callable[..., Any], parameter: str, *, of_one: bool) -> Any:

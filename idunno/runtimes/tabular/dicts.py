@@ -17,9 +17,9 @@ from idunno.inputs.common.cells import number
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import Origin
 from idunno.models.columns import listed, samples_of
-from idunno.models.kinds.interface import RowsRejected
+from idunno.models.kinds.interface import Predictor, RowsRejected
 from idunno.models.signature import TEXT, Column, TensorSpec, Training
-from idunno.runner.adapters.restoring import RestoringPredictor
+from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runtimes.tabular.categories import Categories
 from idunno.runtimes.tabular.columns import categorical, is_missing
 
@@ -27,12 +27,12 @@ COLUMNS_MAX: Final = 2_000
 """More keys are the words of a vocabulary. Each node keeps each signature, so it omits them."""
 
 
-def of_dicts(vectorizers: Sequence[Any], call: Callable[..., Any]) -> RestoringPredictor:
+def of_dicts(vectorizers: Sequence[Any], call: Callable[..., Any]) -> Predictor:
     """The Predictor of a model whose first steps are these DictVectorizers."""
     features = dict.fromkeys(feature for one in vectorizers for feature in one.feature_names_)
     restore = DictRestorer(list(features), vectorizers[0].separator)
     samples = samples_of({str(one.name): restore.words.get(str(one.name), ()) for one in restore.schema})
-    return RestoringPredictor(call, "values", schema=restore.schema, samples=samples, restore=restore)
+    return BuiltInPredictor(call, "values", schema=restore.schema, samples=samples, restore=restore)
 
 
 class DictRestorer:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -16,7 +16,7 @@ from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.results import are_few
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
-from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor
+from idunno.runner.adapters.built_in import BuiltInPredictor, extended, public_fields
 from idunno.runner.interface.contributions import Explainer
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import class_of, labels_of
@@ -33,7 +33,7 @@ from idunno.runtimes.tabular.warnings import warnings_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TablePredictor(RestoringPredictor):
+class TablePredictor(BuiltInPredictor):
     """With what a compiled form must know beside the library's model."""
 
     restore: Restorer
@@ -106,7 +106,7 @@ def with_columns(predictor: Predictor, walk: Walk, texts: Collection[Name] | Non
         columns = {name: replace(one, plain=range(0)) for name, one in walk.columns.items() if name in texts}
         restore = Restorer(dict.fromkeys(walk.columns, UNKNOWN) | columns, has_types=False)
     known = {name: column.categories for name, column in walk.columns.items() if isinstance(name, str)}
-    parts = _fields(predictor)
+    parts = public_fields(predictor)
     parts["samples"] = dict(predictor.samples) | samples_of({name: some for name, some in known.items() if some})
     return TablePredictor(**parts, restore=restore, boosters=walk.boosters, offset=walk.offset)
 
@@ -122,38 +122,24 @@ def of_model(model: Any, walk: Walk, call: Callable[[Any], Any], rounds: int = 0
     predictor = replace(predictor, labels=labels_of(model), independent=why_independent(model))
     predictor = with_columns(predictor, walk) if predictor.form in ("array", "frame") else predictor
     explainer = explainer_of(model, walk, rounds)
-    predictor = with_explainer(predictor, explainer, lambda call: _predictor(model, walk, as_trained(walk, call)))
-    return with_settings(predictor, walk)
+    return with_findings(predictor, walk, explainer, lambda call: _predictor(model, walk, as_trained(walk, call)))
 
 
-def with_settings(predictor: Predictor, walk: Walk) -> Predictor:
-    """With the settings of model.toml that the walk has applied, and its warnings about others."""
-    assert isinstance(predictor, ExplainingPredictor)
-    return replace(
-        predictor, applies_missing=walk.applies_missing, applies_offset=bool(walk.offset), warnings=walk.warnings
-    )
-
-
-def with_explainer(
-    predictor: Predictor, explainer: Explainer, make: Callable[[Callable[..., Any]], Predictor]
+def with_findings(
+    predictor: Predictor, walk: Walk, explainer: Explainer, make: Callable[[Callable[..., Any]], Predictor]
 ) -> Predictor:
-    """`make` has made `predictor` of a function. So the explainer gets the same batch."""
+    """With the explainer, the settings of model.toml that the walk has applied, and its warnings.
+    `make` has made `predictor` of a function. So the explainer gets the same batch."""
     if explainer.of_batch is not None:
         explainer = explainer._replace(of_batch=make(explainer.of_batch).predict)
-    if isinstance(predictor, ExplainingPredictor):
-        return replace(predictor, explainer=explainer)
-    return ExplainingPredictor(**_fields(predictor), explainer=explainer)
+    found = replace(extended(predictor), explainer=explainer, warnings=walk.warnings)
+    return replace(found, applies_missing=walk.applies_missing, applies_offset=bool(walk.offset))
 
 
 def with_classes(predictor: Predictor, model: Any, methods: Mapping[str, str]) -> Predictor:
     """So that an ensemble can tell a class from a number. `methods`: as from `methods_of`."""
-    assert isinstance(predictor, ExplainingPredictor)
     classes = labels_of(model) if methods.get("") in ("predict", "predict_proba") else []
-    return replace(predictor, classes=classes if are_few(classes) else ())
-
-
-def _fields(predictor: Predictor) -> dict[str, Any]:
-    return {one.name: getattr(predictor, one.name) for one in fields(Predictor)}
+    return replace(extended(predictor), classes=classes if are_few(classes) else ())
 
 
 def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:

@@ -11,7 +11,7 @@ from idunno.base.text import some_of
 from idunno.models.hosted.web import NO_ROUTE
 from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
 from idunno.models.kinds.launch import launch_of
-from idunno.runner.adapters.predictor import WebPredictor
+from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runtimes.common import openapi
 from idunno.runtimes.web.host import Host
 from idunno.runtimes.web.importing import import_app
@@ -23,7 +23,7 @@ def load(setup: Setup) -> Predictor:
     host = Host(partial(import_app, setup.folder, launch))
     warnings: list[str] = []
     fields = _checked_fields(host, launch.route, warnings) if launch.route and setup.signature is None else {}
-    return WebPredictor(
+    return BuiltInPredictor(
         Route(host, launch.route) if launch.route else _refuse,
         "values",
         independent="each row is a request of its own",
