@@ -7,7 +7,6 @@ labels, an XGBRegressor or XGBRanker only stops there, a Booster does neither.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,7 +18,7 @@ from idunno.runtimes.common.tables import CLASSIFIER, RAW_SCORES, catboost_loss,
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.tabular.boosters import best_rounds
 from idunno.runtimes.tabular.offsets import offset_call
-from idunno.runtimes.tabular.predictor import TablePredictor, of_model, walk_through, with_classes
+from idunno.runtimes.tabular.predictor import of_model, walk_through, with_classes
 from idunno.runtimes.tabular.walk import Walk
 
 _CLASSIFIER_LOSSES: Final = ("Logloss", "CrossEntropy", "MultiClass", "MultiLogloss", "MultiCrossEntropy", "Focal")
@@ -84,16 +83,14 @@ def of_booster(booster: Any, setup: Setup, *, as_estimator: bool = False) -> Pre
     """`as_estimator`: predict as XGBoost's estimators do. Those need scikit-learn, which a model's
     own requirements may lack."""
     walk = walk_through(booster, setup, may_doubt=False, takes_offset=True)
-    if class_of(booster) != "xgboost.Booster":
-        call = booster.predict if walk.offset is None else offset_call(booster, walk, {"": "predict"})
-        return of_model(booster, walk, call)
-    rounds = best_rounds(booster) if as_estimator else 0
-    predictor = of_model(booster, walk, xgboost_call(booster, walk, rounds), rounds)
-    assert isinstance(predictor, TablePredictor)
-    return replace(predictor, rounds=rounds)
+    if class_of(booster) == "xgboost.Booster":
+        walk.boosters[id(booster)].rounds = best_rounds(booster) if as_estimator else 0
+        return of_model(booster, walk, xgboost_call(booster, walk))
+    call = booster.predict if walk.offset is None else offset_call(booster, walk, {"": "predict"})
+    return of_model(booster, walk, call)
 
 
-def xgboost_call(booster: Any, walk: Walk, rounds: int = 0) -> Callable[..., Any]:
+def xgboost_call(booster: Any, walk: Walk) -> Callable[..., Any]:
     """`Booster.predict` for a table."""
     import xgboost
 
@@ -104,6 +101,6 @@ def xgboost_call(booster: Any, walk: Walk, rounds: int = 0) -> Callable[..., Any
         matrix = xgboost.DMatrix(
             columns.with_categoricals(table), base_margin=offsets, missing=columns.missing, enable_categorical=True
         )
-        return booster.predict(matrix, **({"iteration_range": (0, rounds)} | params))
+        return booster.predict(matrix, **({"iteration_range": (0, columns.rounds)} | params))
 
     return predict

@@ -79,7 +79,6 @@ class _Forms:
         self._on_mismatch = on_mismatch
         table = predictor if isinstance(predictor, TablePredictor) else None
         self._boosters = {} if table is None else table.boosters
-        self._rounds = 0 if table is None else table.rounds
         self._offset = None if table is None else table.offset
         self.layout = Layout(specs, None if table is None else table.restore)
         self._guards: dict[Types | None, Guard | None] = {None: None}
@@ -107,7 +106,7 @@ class _Forms:
         library.Missing."""
         with _compiling():
             compiled = CompiledModel(
-                self._steps, self._methods, Inputs(self.layout, types), self._boosters, self._rounds, self._offset
+                self._steps, self._methods, Inputs(self.layout, types), self._boosters, self._offset
             )
             probes = compiled.probes()
             try:

@@ -51,8 +51,8 @@ def steps_to_compile(model: Any) -> list[Any]:
 class Compiler:
     """Compiles a model's steps, also those under a calibrator, and notes what it finds."""
 
-    def __init__(self, known: Mapping[int, Booster], rounds: int) -> None:
-        self._boosters, self._rounds = known, rounds
+    def __init__(self, known: Mapping[int, Booster]) -> None:
+        self._boosters = known
         self.width = 1
         """Of the widest matrix."""
         self.is_sparse = False
@@ -121,14 +121,14 @@ class Compiler:
         if kind in boosters.XGBOOST:
             known = self._boosters.get(id(model))
             missing = recorded_missing(model) if known is None else known.missing
-            return boosters.of_xgboost(model, given, self._rounds, missing)
+            return boosters.of_xgboost(model, given, 0 if known is None else known.rounds, missing)
         if kind in boosters.CATBOOST:
             return boosters.of_catboost(model, given)
         return estimators.COMPILERS.get(kind, boosters.of_lightgbm)(model, given)
 
 
 class CompiledModel:
-    """`methods`: by output name. `known` boosters, `rounds` and `offset`: as in TablePredictor.
+    """`methods`: by output name. `known` boosters and `offset`: as in TablePredictor.
     Raises Unsupported, UnusableTrees and library.Missing."""
 
     def __init__(
@@ -137,10 +137,9 @@ class CompiledModel:
         methods: Mapping[str, str],
         inputs: Inputs,
         known: Mapping[int, Booster],
-        rounds: int,
         offset: Offset | None = None,
     ) -> None:
-        compiler = Compiler(known, rounds)
+        compiler = Compiler(known)
         if offset is None:
             estimator = compiler.steps(steps, Transform(unchanged, inputs.features))
         else:

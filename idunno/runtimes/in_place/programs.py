@@ -84,7 +84,7 @@ def of_trees(model: Any, method: str, rows: Matrix, known: Trees) -> Program:
             raise Unsupported("it got too many kinds of input")
         own = copy(model) if library == "sklearn" else model  # the form must not keep the object alive
         blank = [Feature(codes=one.codes, dtype=FLOAT64 if one.codes is None else one.dtype) for one in features]
-        compiler = Compiler({id(own): _categories(own, categoricals, rows.width)} if library != "sklearn" else {}, 0)
+        compiler = Compiler({id(own): _categories(own, categoricals, rows.width)} if library != "sklearn" else {})
         known[key] = compiler.steps(steps.steps_of(own), Transform(unchanged, blank, is_sparse)), blank, compiler
     estimator, blank, compiler = known[key]
     finish = _method({**estimator.methods, **estimator.exact_methods}, method.removeprefix("inplace_"))
@@ -123,7 +123,7 @@ def of_transformer(model: Any, rows: Matrix) -> Program:
     if all(class_of(one) == "sklearn.FunctionTransformer" for one in all_steps):
         raise Unsupported("it would not be faster")
     features = {at: rows.feature(at) for at in _used_columns(all_steps[0], rows)}
-    made, compiler = steps.compile_steps(all_steps, list(features.values())), Compiler({}, 0)
+    made, compiler = steps.compile_steps(all_steps, list(features.values())), Compiler({})
     if any(one.codes is not None for one in made.features):
         raise Unsupported("it returns strings")
     compiler.note(made)

@@ -51,6 +51,8 @@ class Booster:
     threads = 1
     missing = math.nan
     """The number that it takes for a missing value, beside NaN."""
+    rounds = 0
+    """The boosting rounds that an XGBoost Booster uses; 0: all."""
 
     def columns(self) -> list[TrainedColumn]:
         if self.doubt:

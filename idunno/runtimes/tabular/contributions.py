@@ -29,15 +29,15 @@ _Compute: TypeAlias = Callable[[Any], Any]
 """From the last step's input to `Contributions.values`."""
 
 
-def explainer_of(model: Any, walk: Walk, rounds: int = 0) -> Explainer:
-    """For the batch that `model` takes. `rounds`: those that an XGBoost Booster uses; 0: all."""
+def explainer_of(model: Any, walk: Walk) -> Explainer:
+    """For the batch that `model` takes."""
     steps, last = _split_scorer(model)
     booster, classes = walk.boosters.get(id(last)), labels_of(last)
     if isinstance(booster, LightGBM) and booster.has_linear_trees:
         return Explainer(why_not="LightGBM computes none for linear trees")
     if booster is not None:
         shap = _lightgbm if isinstance(booster, LightGBM) else _catboost
-        call = partial(_xgboost, rounds=rounds, has_offset=bool(walk.offset)) if isinstance(booster, XGBoost) else shap
+        call = partial(_xgboost, has_offset=bool(walk.offset)) if isinstance(booster, XGBoost) else shap
         compute, size = partial(call, last, booster), booster.width * max(1, len(classes))
     elif _is_linear(last):
         compute, size = partial(_linear, last), int(np.prod(last.coef_.shape))
@@ -118,14 +118,12 @@ def _linear(model: Any, table: Any) -> Any:
     return values
 
 
-def _xgboost(model: Any, columns: Booster, table: Any, rounds: int, has_offset: bool) -> Any:
+def _xgboost(model: Any, columns: Booster, table: Any, has_offset: bool) -> Any:
     import xgboost
 
-    booster, is_frame = model, hasattr(table, "columns")
-    if hasattr(model, "get_booster"):
-        booster = model.get_booster()
-        rounds = best_rounds(booster)
-    types = None if is_frame else booster.feature_types
+    booster = model.get_booster() if hasattr(model, "get_booster") else model
+    rounds = columns.rounds if booster is model else best_rounds(booster)
+    types = None if hasattr(table, "columns") else booster.feature_types
     matrix = xgboost.DMatrix(
         columns.with_categoricals(table), missing=columns.missing, feature_types=types, enable_categorical=True
     )

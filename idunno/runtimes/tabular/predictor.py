@@ -38,8 +38,6 @@ class TablePredictor(BuiltInPredictor):
 
     restore: Restorer
     boosters: Mapping[int, Booster] = field(default_factory=dict)
-    rounds: int = 0
-    """The boosting rounds that an XGBoost Booster uses; 0: all."""
     offset: Offset | None = None
 
 
@@ -111,8 +109,8 @@ def with_columns(predictor: Predictor, walk: Walk, texts: Collection[Name] | Non
     return TablePredictor(**parts, restore=restore, boosters=walk.boosters, offset=walk.offset)
 
 
-def of_model(model: Any, walk: Walk, call: Callable[[Any], Any], rounds: int = 0) -> Predictor:
-    """`call` gets the batch that `model` takes. `rounds`: as in TablePredictor."""
+def of_model(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
+    """`call` gets the batch that `model` takes."""
     steps = steps_of(model)
     predictor = _predictor(model, walk, as_trained(walk, call))
     if getattr(getattr(steps[-1], "cluster_centers_", None), "dtype", None) == np.float32:
@@ -121,7 +119,7 @@ def of_model(model: Any, walk: Walk, call: Callable[[Any], Any], rounds: int = 0
         predictor = replace(predictor, inputs=inputs)
     predictor = replace(predictor, labels=labels_of(model), independent=why_independent(model))
     predictor = with_columns(predictor, walk) if predictor.form in ("array", "frame") else predictor
-    explainer = explainer_of(model, walk, rounds)
+    explainer = explainer_of(model, walk)
     return with_findings(predictor, walk, explainer, lambda call: _predictor(model, walk, as_trained(walk, call)))
 
 

@@ -166,7 +166,7 @@ def raw_scores(model, rows):
 
 def compiled_of(model, methods):
     layout = Layout([TensorSpec("x", "float64", (None, WIDTH), 0)], None)
-    return CompiledModel(steps_to_compile(model), {name: name for name in methods}, Inputs(layout, ()), {}, 0)
+    return CompiledModel(steps_to_compile(model), {name: name for name in methods}, Inputs(layout, ()), {})
 
 
 @pytest.mark.parametrize("round_", seeds(10))
