@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from idunno.base.disk import Buffer
-from idunno.runtimes.onnx.files import fields, nodes
+from idunno.runtimes.onnx.files import nodes, strings
 
 ENCODERS: Final = frozenset((b"OneHotEncoder", b"LabelEncoder", b"CategoryMapper"))
 RESHAPE_OPS: Final = frozenset(
@@ -36,30 +36,19 @@ def categories_known(
     """The categories of each of these text inputs. `content` is the whole .onnx file."""
     known: dict[str, set[str]] = {name: set() for name in inputs}
     reached = {name.encode(): frozenset((name,)) for name in known}  # value -> the inputs that it derives from
-    with memoryview(content) as view:
-        for operator, takes, gives, attributes in nodes(view):
-            made_of = frozenset[str]().union(*(reached.get(name, ()) for name in takes))
-            if not made_of:
-                continue
-            if operator in passing:
-                reached.update(dict.fromkeys(gives, made_of))
-            if operator not in ENCODERS:
-                continue
-            words = {text for start, end in attributes for text in _categories(view, start, end)}
+    for operator, takes, gives, attributes in nodes(content):
+        made_of = frozenset[str]().union(*(reached.get(name, ()) for name in takes))
+        if made_of and operator in passing:
+            reached.update(dict.fromkeys(gives, made_of))
+        if made_of and operator in ENCODERS:
+            words = {text.decode(errors="replace") for place in attributes for text in _categories(content, *place)}
             for name in made_of:
                 known[name] |= words
     return {name: frozenset(words) for name, words in known.items()}
 
 
-def _categories(view: memoryview, start: int, end: int) -> Iterator[str]:
+def _categories(content: Buffer, start: int, end: int) -> Iterator[bytes]:
     """The strings of an attribute, if it has an encoder's categories."""
-    found = list(fields(view, start, end))
-    if not any(number == _NAME and bytes(view[first:last]) in _CATEGORIES for number, _, first, last in found):
-        return
-    for number, _, first, last in found:
-        if number == _STRINGS:
-            yield bytes(view[first:last]).decode(errors="replace")
-        elif number == _TENSOR:
-            for field, _, a, b in fields(view, first, last):
-                if field == _STRING_DATA:
-                    yield bytes(view[a:b]).decode(errors="replace")
+    if not _CATEGORIES.isdisjoint(strings(content, start, end, _NAME)):
+        yield from strings(content, start, end, _STRINGS)
+        yield from strings(content, start, end, _TENSOR, _STRING_DATA)

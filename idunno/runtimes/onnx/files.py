@@ -63,16 +63,13 @@ def data_files(content: Buffer) -> list[str]:
     for too many names.
     """
     names: dict[str, None] = {}  # keeps their order
-    with memoryview(content) as view:
-        for name in _data_locations(view):
-            if name in names:
-                continue
-            names[name] = None
-            if len(names) > DATA_FILES_MAX:
-                raise InvalidArgument(
-                    f"the model's weights are in more than {DATA_FILES_MAX} files: save them in one, by "
-                    "onnx.save(model, path, save_as_external_data=True)"
-                )
+    for name in _data_locations(content):
+        names[name] = None
+        if len(names) > DATA_FILES_MAX:
+            raise InvalidArgument(
+                f"the model's weights are in more than {DATA_FILES_MAX} files: save them in one, by "
+                "onnx.save(model, path, save_as_external_data=True)"
+            )
     return list(dict.fromkeys(_inside(name) for name in names))
 
 
@@ -86,7 +83,7 @@ def _inside(name: str) -> str:
         ) from None
 
 
-def _data_locations(view: memoryview) -> Iterator[str]:
+def _data_locations(view: Buffer) -> Iterator[str]:
     """The location of each tensor that is kept outside the file."""
     todo = [("model", 0, len(view), 0)]
     while todo:
@@ -105,7 +102,7 @@ def _data_locations(view: memoryview) -> Iterator[str]:
             todo.extend(reversed(found))
 
 
-def _location(view: memoryview, start: int, end: int) -> str | None:
+def _location(view: Buffer, start: int, end: int) -> str | None:
     """Where a tensor's values are; None if they are in the tensor itself."""
     location, external = None, False
     for number, value, first, last in fields(view, start, end):
@@ -118,7 +115,7 @@ def _location(view: memoryview, start: int, end: int) -> str | None:
     return location if external else None
 
 
-def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[tuple[int, int]]]]:
+def nodes(view: Buffer) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[tuple[int, int]]]]:
     """Each node's operator, inputs, outputs and attribute offsets, in topological order."""
     for start, end in _ranges(view, 0, len(view), _GRAPH, _NODE):
         operator, takes, gives, attributes = b"", list[bytes](), list[bytes](), list[tuple[int, int]]()
@@ -134,43 +131,48 @@ def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], l
         yield operator, takes, gives, attributes
 
 
-def node_names(view: memoryview) -> Iterator[str]:
+def node_names(view: Buffer) -> Iterator[str]:
     """In the order of `nodes`; "" for one without a name."""
     for place in _ranges(view, 0, len(view), _GRAPH, _NODE):
-        yield "".join(str(view[at:end], errors="replace") for at, end in _ranges(view, *place, _NODE_NAME))
+        yield b"".join(strings(view, *place, _NODE_NAME)).decode(errors="replace")
 
 
-def description(view: memoryview) -> str:
-    return "".join(str(view[at:end], errors="replace") for at, end in _ranges(view, 0, len(view), _DOC_STRING))
+def description(view: Buffer) -> str:
+    return b"".join(strings(view, 0, len(view), _DOC_STRING)).decode(errors="replace")
 
 
-def weight_lengths(view: memoryview) -> dict[bytes, int]:
+def weight_lengths(view: Buffer) -> dict[bytes, int]:
     """The length of each weight's first axis; 0: it has none."""
     return {
-        bytes(view[at:end]): next((value for number, value, _, _ in fields(view, *place) if number == _DIMENSION), 0)
+        name: next((value for number, value, _, _ in fields(view, *place) if number == _DIMENSION), 0)
         for place in _ranges(view, 0, len(view), _GRAPH, _INITIALIZER)
-        for at, end in _ranges(view, *place, _TENSOR_NAME)
+        for name in strings(view, *place, _TENSOR_NAME)
     }
 
 
-def first_shape(view: memoryview) -> list[int]:
+def first_shape(view: Buffer) -> list[int]:
     """The first input's shape; 0 is a dynamic length. Old models list weights as inputs, too."""
-    weights = {bytes(view[at:end]) for at, end in _ranges(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME)}
+    weights = set(strings(view, 0, len(view), _GRAPH, _INITIALIZER, _TENSOR_NAME))
     for place in _ranges(view, 0, len(view), _GRAPH, _GRAPH_INPUT):
-        if all(bytes(view[at:end]) not in weights for at, end in _ranges(view, *place, _INPUT_NAME)):
+        if weights.isdisjoint(strings(view, *place, _INPUT_NAME)):
             axes = _ranges(view, *place, *_AXES)
             return [sum(value for number, value, _, _ in fields(view, *axis) if number == _LENGTH) for axis in axes]
     return []
 
 
-def _ranges(view: memoryview, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
+def strings(view: Buffer, start: int, end: int, *path: int) -> Iterator[bytes]:
+    """The contents of the nested fields at this path of field numbers."""
+    return (bytes(view[first:last]) for first, last in _ranges(view, start, end, *path))
+
+
+def _ranges(view: Buffer, start: int, end: int, *path: int) -> Iterator[tuple[int, int]]:
     """The byte ranges of the nested fields at this path of field numbers."""
     for number, _, first, last in fields(view, start, end):
         if number == path[0]:
             yield from _ranges(view, first, last, *path[1:]) if path[1:] else [(first, last)]
 
 
-def fields(view: memoryview, start: int, end: int) -> Iterator[tuple[int, int, int, int]]:
+def fields(view: Buffer, start: int, end: int) -> Iterator[tuple[int, int, int, int]]:
     """The fields of the message in view[start:end]: number, value (of a number), and where its
     bytes begin and end. It ends early where the message is not valid."""
     at = start
@@ -194,7 +196,7 @@ def fields(view: memoryview, start: int, end: int) -> Iterator[tuple[int, int, i
         yield tag >> 3, value, first, at
 
 
-def _varint(view: memoryview, at: int, end: int) -> tuple[int, int]:
+def _varint(view: Buffer, at: int, end: int) -> tuple[int, int]:
     """A number and the offset after it, which is past `end` if the number is truncated."""
     value = shift = 0
     while at < end and shift < 70:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
 from idunno.models import configs, model_toml
 from idunno.models.kinds.contents import true_suffix
 from idunno.models.kinds.files import model_file, toml_files
@@ -60,10 +61,9 @@ def _only_model(folder: Path) -> Path | None:
     if len(found) == 1:
         return found[0]
     if found:
-        names = ", ".join(str(path.relative_to(folder)) for path in found[:10])
-        more = f" and {len(found) - 10} more" if len(found) > 10 else ""
+        names = some_of([str(path.relative_to(folder)) for path in found], 10)
         raise InvalidArgument(
-            f"{folder} has {len(found)} models, {names}{more}: deploy one of these files, or name the one to serve model.onnx"
+            f"{folder} has {len(found)} models, {names}: deploy one of these files, or name the one to serve model.onnx"
         )
     return None
 
@@ -81,7 +81,7 @@ def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
     data = external_data(model)
     missing = [name for name in data if not (model.parent / name).is_file()]
     if missing:
-        names = ", ".join(missing[:5]) + (f" and {len(missing) - 5} more" if len(missing) > 5 else "")
+        names = some_of(missing, 5)
         raise InvalidArgument(
             f"{model} keeps its weights in {names}, which {'is' if len(missing) == 1 else 'are'} not in {model.parent}: "
             "put it there, or save the model with its weights inside"

@@ -14,7 +14,7 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.models.columns import MISSING_MARKERS, listed, new_categories
 from idunno.models.signature import TEXT, Signature, TensorSpec
 from idunno.runtimes.onnx.categories import RESHAPE_OPS, categories_known
-from idunno.runtimes.onnx.files import fields, nodes
+from idunno.runtimes.onnx.files import fields, nodes, strings
 
 IDENTITY_OPS: Final = RESHAPE_OPS - {b"StringNormalizer"}
 """Operators that leave a string unchanged."""
@@ -113,7 +113,7 @@ def _expects_complete(model: memoryview) -> bool:
         if operator in TREES:
             trees = True
             for start, end in attributes:
-                name = next((bytes(model[a:b]) for number, _, a, b in fields(model, start, end) if number == 1), b"")
+                name = next(strings(model, start, end, 1), b"")
                 if name == _TRACKS_MISSING and _ONE in bytes(model[start:end]):
                     return False
     return trees
