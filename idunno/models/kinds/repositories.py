@@ -45,6 +45,11 @@ class Repository:
             raise InvalidArgument(f"{name} of {self.name} is not valid JSON: {error}") from error
 
 
+def config_of(repository: Repository, name: str = CONFIG) -> dict[str, Any]:
+    """A configuration file; {} unless it holds an object. Raises InvalidArgument."""
+    return config if isinstance(config := repository.json(name), dict) else {}
+
+
 @dataclass(frozen=True, slots=True)
 class Choices:
     """What the user has chosen at deploy."""

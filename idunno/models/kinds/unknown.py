@@ -2,10 +2,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.repositories import CONFIG, Choices, Repository
+from idunno.models.kinds.repositories import CONFIG, Choices, Repository, config_of
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
 _WEIGHTS: Final = f"it holds weights but no model code: {BY_CODE}"
@@ -62,7 +62,7 @@ def incomplete(repository: Repository) -> str:
             "it is an adapter, such as LoRA: merge it into its base model with PEFT's merge_and_unload(), and deploy "
             "the folder that save_pretrained then writes"
         )
-    if any(_config(repository, name).get("auto_map") for name in (CONFIG, "tokenizer_config.json")):
+    if any(config_of(repository, name).get("auto_map") for name in (CONFIG, "tokenizer_config.json")):
         return (
             f"it needs the repository's own code (auto_map), which idunno never runs: read that code, and {_OWN_CODE}"
         )
@@ -74,7 +74,7 @@ def unsupported(repository: Repository, choices: Choices) -> str:
     hub. Raises InvalidArgument."""
     if "model_index.json" in repository.sizes:
         return f"it is a pipeline of diffusers, and image generation is not built in: {_OWN_CODE}"
-    config, task = _config(repository), choices.task or repository.task
+    config, task = config_of(repository), choices.task or repository.task
     names = config.get("architectures")
     architecture = str((names[0] if isinstance(names, list) and names else "") or config.get("model_type", ""))[:80]
     if architecture.endswith(_LANGUAGE_MODELS) and "adapter_config.json" not in repository.sizes:
@@ -92,8 +92,3 @@ def unsupported(repository: Repository, choices: Choices) -> str:
         f"{architecture}{task and f' for {task[:80]}'} is not among the models that `idunno docs hugging-face` lists: "
         f"{_OWN_CODE}"
     )
-
-
-def _config(repository: Repository, name: str = CONFIG) -> dict[str, Any]:
-    config = repository.json(name)
-    return config if isinstance(config, dict) else {}

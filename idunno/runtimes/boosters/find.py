@@ -10,6 +10,7 @@ from typing import Final
 from idunno.models.kinds.contents import begins_as_pickle, head, tail
 from idunno.models.kinds.files import found_file, only_file
 from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.releases import numbers_of
 from idunno.models.kinds.requirements import pinned, without_gpu
 
 _LEARNER: Final = re.compile(rb'\{\s*"learner"\s*:|\{L\0{7}\x07learner')
@@ -35,7 +36,7 @@ def _is_old(model: Path) -> bool:
 
 def xgboost_requirements(model: Path) -> list[str]:
     version = xgboost_version(tail(model))
-    if release(version) >= XGBOOST_RECENT:
+    if numbers_of(version) >= XGBOOST_RECENT:
         return [*pickle_requirements("xgboost", version), "pandas", "scikit-learn"]
     needed = without_gpu("xgboost<3.1" if _is_old(model) else "xgboost")  # 3.1 dropped that format
     return [*needed, "pandas", "scikit-learn"]
@@ -51,10 +52,6 @@ def xgboost_version(content: bytes) -> str:
     )
 
 
-def release(version: str) -> list[int]:
-    return list(map(int, re.findall(r"\d+", version)))
-
-
 def pickle_requirements(package: str, version: str) -> list[str]:
     """Unlike a library's own file, a pickle works only in the release that saved it. An old one
     also needs libraries of its time, and does not declare that."""
@@ -63,12 +60,12 @@ def pickle_requirements(package: str, version: str) -> list[str]:
         return [f"lightgbm=={version}.*", *old]
     if package != "xgboost":
         return [package]
-    if release(version)[:2] == [3, 1]:  # it knows a DataFrame by its module, which pandas 3 has renamed
+    if numbers_of(version)[:2] == [3, 1]:  # it knows a DataFrame by its module, which pandas 3 has renamed
         return [*without_gpu(pinned(package, version)), "pandas<3"]
-    if not version or release(version) >= XGBOOST_RECENT:
+    if not version or numbers_of(version) >= XGBOOST_RECENT:
         return without_gpu(pinned(package, version))
-    old = [_OLD_NUMPY, "setuptools<82"] if release(version) < [2] else []
-    old += ['pandas<2 ; python_version < "3.12"'] if release(version) < [1, 6] else []
+    old = [_OLD_NUMPY, "setuptools<82"] if numbers_of(version) < [2] else []
+    old += ['pandas<2 ; python_version < "3.12"'] if numbers_of(version) < [1, 6] else []
     return [pinned(package, version), OLD_SCIKIT_LEARN, "pandas<3", *old]
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import configs
-from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection
+from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection, config_of
 from idunno.runtimes.export.plans import REQUIREMENTS, TWO_SIDED, WAY_OUT, WHY, check_architecture, weight_files
 
 IMAGE_TASK: Final = "image-classification"
@@ -37,8 +37,7 @@ _ANY_EMBEDDINGS: Final = ("embeddings", "feature-extraction")
 
 def select(repository: Repository, choices: Choices) -> Selection | None:
     """None: the repository has another kind of model. Raises InvalidArgument."""
-    config = repository.json(configs.CONFIG)
-    config = config if isinstance(config, dict) else {}
+    config = config_of(repository)
     is_timm = isinstance(config.get("pretrained_cfg"), dict)
     model_type = str(config.get("architecture" if is_timm else "model_type"))
     if not (task := _task(repository, config, is_timm, choices.task)):

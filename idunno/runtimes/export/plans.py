@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.configs import CONFIG
-from idunno.models.kinds.repositories import Conversion, Repository
+from idunno.models.kinds.repositories import Conversion, Repository, config_of
 
 GRAPH: Final = "model.onnx"
 TOKENIZER: Final = "tokenizer.json"
@@ -51,13 +51,13 @@ def text_export(repository: Repository, head: str, model_folder: str = "") -> tu
     `head`: a key of TEXT_TYPES. `model_folder`: the subfolder with the transformer.
     """
     prefix = f"{model_folder.strip('/')}/" if model_folder.strip("/") else ""
-    check_architecture(repository, repository.json(prefix + CONFIG), TEXT_TYPES[head])
+    check_architecture(repository, config_of(repository, prefix + CONFIG), TEXT_TYPES[head])
     return _text_files(repository, prefix, f"text:{head}", TOKENIZER)
 
 
 def text_side_export(repository: Repository) -> tuple[list[str], Conversion]:
     """As `text_export`, for a type in TWO_SIDED. Raises InvalidArgument."""
-    check_architecture(repository, repository.json(CONFIG), TWO_SIDED)
+    check_architecture(repository, config_of(repository), TWO_SIDED)
     # SigLIP's tokenizer reads the file of SentencePiece, even beside a tokenizer.json.
     return _text_files(repository, "", "text_side:convert", TOKENIZER, "spiece.model")
 
@@ -75,9 +75,8 @@ def _text_files(repository: Repository, prefix: str, function: str, *preferred: 
     return [*present(CONFIG, *TOKENIZER_SETTINGS), *replaced], conversion
 
 
-def check_architecture(repository: Repository, config: Any, known: Collection[str]) -> None:
+def check_architecture(repository: Repository, config: dict[str, Any], known: Collection[str]) -> None:
     """Raises InvalidArgument."""
-    config = config if isinstance(config, dict) else {}
     if config.get("auto_map"):
         raise InvalidArgument(f"{repository.name} needs code of its own, which is never run: {WAY_OUT}")
     if (model_type := str(config.get("model_type"))) not in known:

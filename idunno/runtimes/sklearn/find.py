@@ -15,8 +15,9 @@ from idunno.models.columns import listed
 from idunno.models.kinds.contents import PICKLES, first, head, members, pieces
 from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
 from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.releases import numbers_of
 from idunno.models.kinds.requirements import pinned
-from idunno.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, release, xgboost_version
+from idunno.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, xgboost_version
 
 SUFFIXES: Final = (".skops", *PICKLES)
 PACKAGES: Final = {
@@ -88,7 +89,7 @@ def _requirements(model: Path, saved: Mapping[str, str]) -> list[str]:
     needed = [pinned("scikit-learn", version), "pandas"]
     for package, its_version in saved.items():
         needed += pickle_requirements(package, its_version) if package != "scikit-learn" else []
-    if version and release(version) < NUMPY_2_SINCE["scikit-learn"]:
+    if version and numbers_of(version) < NUMPY_2_SINCE["scikit-learn"]:
         needed.append("numpy<2")
     if "==" in needed[0]:  # it has worked beside the others
         needed = [line for line in needed if line != OLD_SCIKIT_LEARN]

@@ -27,18 +27,13 @@ def find(path: Path, api: str) -> Found | None:
         raise InvalidArgument(f"{path} has {len(paths):,} part files: save a pipeline with fewer stages")
     files = [model_file(one, one.relative_to(root).as_posix()) for one in paths]
     files += toml_files(path / model_toml.NAME)
-    return Found(files, notes=list(_notes(folder.stages, settings_in(path))))
+    return Found(files, notes=list(_notes(folder.stages, model_toml.of_folder(path))))
 
 
 def _root(path: Path) -> Path | None:
     if (path / "MLmodel").is_file() and yaml_value(head(path / "MLmodel", 1 << 20), "loader_module") == "mlflow.spark":
         path /= "sparkml"
     return path if parts(path / "metadata") else None
-
-
-def settings_in(folder: Path) -> Parts:
-    """Raises InvalidArgument."""
-    return model_toml.read((folder / model_toml.NAME).read_bytes()) if (folder / model_toml.NAME).is_file() else Parts()
 
 
 def _notes(stages: Sequence[Stage], settings: Parts) -> Iterator[str]:

@@ -16,7 +16,6 @@ from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
 from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runtimes.sparkml import categories, numbers, predictors, tables, text, vectors
 from idunno.runtimes.sparkml.columns import NUMBERS, STRINGS, VECTORS, WORDS, Column, Graph, in_order
-from idunno.runtimes.sparkml.find import settings_in
 from idunno.runtimes.sparkml.folder import Folder
 from idunno.runtimes.sparkml.outputs import choose
 
@@ -28,7 +27,7 @@ OUTPUT_WIDTH_MAX: Final = 4096
 
 
 def load(setup: Setup) -> Predictor:
-    stages, settings = Folder(setup.folder).stages, settings_in(setup.folder)
+    stages, settings = Folder(setup.folder).stages, model_toml.of_folder(setup.folder)
     try:
         with np.errstate(all="ignore"):
             outputs = choose(Graph(stages, BUILDERS, settings), [one.name for one in settings.outputs if one.name])

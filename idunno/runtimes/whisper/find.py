@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.interface import Kind
-from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection
+from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection, config_of
 from idunno.models.signature import SPEECH
 
 REQUIREMENTS: Final = ("faster-whisper>=1.2.1,<1.3", "ctranslate2>=4.9,<5", "av>=18,<19")
@@ -20,7 +20,7 @@ _OTHER_SPEECH: Final = re.compile(r"ForCTC$|Speech2Text|SpeechToText|SpeechEncod
 
 
 def select(repository: Repository, choices: Choices) -> Selection | None:
-    config = _object(repository, "config.json")
+    config = config_of(repository)
     architectures = config.get("architectures")
     architecture = str(architectures[0]) if isinstance(architectures, list) and architectures else ""
     is_converted = "model.bin" in repository.sizes and "suppress_ids" in config
@@ -60,7 +60,7 @@ def _to_convert(repository: Repository, config: dict[str, Any], settings: dict[s
     for key, value in usual.items():
         if config.get(key, value) != value:
             raise InvalidArgument(f"{name} differs from Whisper, whose {key} is {value}: {WAY_OUT}")
-    shards = None if WEIGHTS in sizes else _object(repository, INDEX).get("weight_map")
+    shards = None if WEIGHTS in sizes else config_of(repository, INDEX).get("weight_map")
     weights = [INDEX, *sorted(set(map(str, shards.values())))] if isinstance(shards, dict) else [WEIGHTS]
     tokenizer = [TOKENIZER] if TOKENIZER in sizes or TOKENIZER_PARTS[0] not in sizes else list(TOKENIZER_PARTS)
     if missing := [one for one in (*weights, *tokenizer) if one not in sizes]:
@@ -69,7 +69,7 @@ def _to_convert(repository: Repository, config: dict[str, Any], settings: dict[s
             "folder with save_pretrained, and deploy that"
         )
     notes = []
-    if (language := _object(repository, "generation_config.json").get("language")) and not settings["language"]:
+    if (language := config_of(repository, "generation_config.json").get("language")) and not settings["language"]:
         notes.append(
             f"{name} is made for the language {str(language)[:40]!r}, but each recording's language will be detected: "
             "set it with --option language=CODE"
@@ -78,10 +78,6 @@ def _to_convert(repository: Repository, config: dict[str, Any], settings: dict[s
     why = "converting it to CTranslate2's format"
     conversion = Conversion("idunno.runtimes.whisper.convert:convert", REQUIREMENTS, files, why)
     return Selection(files, settings, REQUIREMENTS, notes, conversion)
-
-
-def _object(repository: Repository, name: str) -> dict[str, Any]:
-    return found if isinstance(found := repository.json(name), dict) else {}
 
 
 KIND: Final = Kind("whisper", lambda path, api: None, "idunno.runtimes.whisper.load:load", select=select)

@@ -10,9 +10,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from idunno.models.kinds.releases import numbers_of
 from idunno.models.kinds.requirements import name_of, pinned, without_gpu
 from idunno.models.requirements import OWN_PACKAGES
-from idunno.runtimes.boosters.find import XGBOOST_RECENT, release
+from idunno.runtimes.boosters.find import XGBOOST_RECENT
 
 _ALWAYS: Final = {"numpy": "numpy", "scipy": "scipy", "pandas": "pandas", "joblib": "joblib", "sklearn": "scikit-learn"}
 """The loader needs these, or the libraries compute with them."""
@@ -34,7 +35,7 @@ class Packages:
         lines = {package for top, package in _ALWAYS.items() if not self._providers(top)}
         for top in {*_ALWAYS, *(module.partition(".")[0] for module in modules)}:
             for provider in self._providers(top):
-                if top == "xgboost" and release(provider.version) >= XGBOOST_RECENT:
+                if top == "xgboost" and numbers_of(provider.version) >= XGBOOST_RECENT:
                     lines.update(without_gpu(pinned(top, provider.version)))
                 else:
                     lines.add(pinned(name_of(provider.name), provider.version))
