@@ -11,18 +11,7 @@ import numpy as np
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.sparkml import tables, vectors
-from idunno.runtimes.sparkml.columns import (
-    INVALID,
-    NUMBERS,
-    STRINGS,
-    VECTORS,
-    Builder,
-    Column,
-    Graph,
-    Slot,
-    reading,
-    shown,
-)
+from idunno.runtimes.sparkml.columns import NUMBERS, STRINGS, VECTORS, Builder, Column, Graph, Slot, reading, shown
 from idunno.runtimes.sparkml.vectors import DENSE_WIDTH_MAX, Vectors
 
 UNKNOWN: Final = "__unknown"
@@ -49,9 +38,7 @@ def labels_of(graph: Graph, name: str, before: int) -> list[str]:
     index, position = graph.maker(name, before) or (-1, 0)
     if index < 0 or graph.stages[index].kind != "StringIndexerModel":
         return []
-    return _labels(graph, index, position) + [UNKNOWN] * (
-        graph.stages[index].choice("handleInvalid", *INVALID) == "keep"
-    )
+    return _labels(graph, index, position) + [UNKNOWN] * graph.stages[index].keeps_invalid()
 
 
 def _are_numbers(labels: Sequence[str]) -> bool:
@@ -85,10 +72,7 @@ class _Lookup:
 
 
 def _string_indexer(slot: Slot) -> Column:
-    labels, keeps = (
-        _labels(slot.graph, slot.index, slot.position),
-        slot.stage.choice("handleInvalid", *INVALID) == "keep",
-    )
+    labels, keeps = _labels(slot.graph, slot.index, slot.position), slot.stage.keeps_invalid()
     source = slot.source(NUMBERS, STRINGS) if _are_numbers(labels) else slot.source(STRINGS, NUMBERS)
     keys: Sequence[Any] = labels
     if source.form == NUMBERS:
@@ -147,7 +131,7 @@ def _one_hot(slot: Slot) -> Column:
 def _bucketizer(slot: Slot) -> Column:
     stage, source = slot.stage, slot.source(NUMBERS)
     each = stage.param("splitsArray", list[list[float]] | None) or [stage.param("splits", list[float])]
-    splits, keeps = np.array(each[slot.position]), stage.choice("handleInvalid", *INVALID) == "keep"
+    splits, keeps = np.array(each[slot.position]), stage.keeps_invalid()
     if len(splits) < 3 or not (splits[1:] > splits[:-1]).all():
         raise stage.damaged("its splits do not ascend")
     has_zero = any(one == 0 and math.copysign(1, one) > 0 for one in splits[:-1])
@@ -167,7 +151,7 @@ def _vector_indexer(slot: Slot) -> Column:
     width, maps = tables.learnt(
         slot.stage, numFeatures=tables.Size, categoryMaps=list[tuple[tables.Size, list[tuple[float, int]]]]
     )
-    source, keeps = slot.source(VECTORS, width=width), slot.stage.choice("handleInvalid", *INVALID) == "keep"
+    source, keeps = slot.source(VECTORS, width=width), slot.stage.keeps_invalid()
     lookups = [(range(width)[at], _Lookup(dict(pairs)), len(pairs)) for at, pairs in maps]
     overhead = 2.0 if slot.stage.release >= (4, 1) else 1.5  # of a sparse vector, in the sizes of a value
 

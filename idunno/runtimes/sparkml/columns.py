@@ -27,8 +27,6 @@ NUMBERS: Final = "numbers"
 VECTORS: Final = "vectors"
 STRINGS: Final = "strings"
 WORDS: Final = "lists of strings"
-INVALID: Final = ("error", "skip", "keep")
-"""The values of handleInvalid."""
 
 
 @dataclass(eq=False, slots=True)

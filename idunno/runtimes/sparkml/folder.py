@@ -115,6 +115,9 @@ class Stage:
             raise self.unsupported(f"{name} = {value[:40]!r}", f"use {' or '.join(choices)}")
         return str(value)
 
+    def keeps_invalid(self) -> bool:
+        return self.choice("handleInvalid", "error", "skip", "keep") == "keep"
+
     def inputs(self) -> list[str]:
         if self.kind in PREDICTORS:
             return [self.param("featuresCol", str)]

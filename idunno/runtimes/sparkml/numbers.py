@@ -15,7 +15,7 @@ from idunno.inputs.common.rows import Array
 from idunno.models import model_toml
 from idunno.models.columns import listed
 from idunno.runtimes.sparkml import tables, vectors
-from idunno.runtimes.sparkml.columns import INVALID, NUMBERS, VECTORS, Builder, Column, Slot
+from idunno.runtimes.sparkml.columns import NUMBERS, VECTORS, Builder, Column, Slot
 from idunno.runtimes.sparkml.vectors import Sparse, Vectors
 
 
@@ -38,7 +38,7 @@ def _assembled(slot: Slot) -> list[Column]:
 
 
 def _assembler(slot: Slot) -> Column:
-    sources, keeps = _assembled(slot), slot.stage.choice("handleInvalid", *INVALID) == "keep"
+    sources, keeps = _assembled(slot), slot.stage.keeps_invalid()
     runs = [(form, [at for at, _ in run]) for form, run in groupby(enumerate(sources), lambda one: one[1].form)]
 
     def numbers(values: tuple[Any, ...], places: list[int]) -> Array:
