@@ -8,13 +8,13 @@ from typing import Final
 import msgspec
 
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.runtimes.encoder import answers, classifiers
+from idunno.runtimes.encoder import answers, classifiers, ranking
 from idunno.runtimes.encoder.embeddings import Embedder
 from idunno.runtimes.encoder.engine import Engine
-from idunno.runtimes.encoder.ranking import Reranker
 from idunno.runtimes.encoder.settings import ANSWERS, CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, Settings
 
 _PREDICTORS: Final = {
+    RANKING: ranking.reranker,
     CLASSIFICATION: classifiers.classifier,
     ZERO_SHOT: classifiers.zero_shot,
     ENTITIES: classifiers.entities,
@@ -28,8 +28,6 @@ def load(setup: Setup) -> Predictor:
     engine = Engine(setup, settings)
     if settings.task == EMBEDDINGS:
         predictor = Embedder(engine, settings, setup.folder).predictor()
-    elif settings.task == RANKING:
-        predictor = Reranker(engine, settings).predictor()
     else:
         predictor = _PREDICTORS[settings.task](engine, settings)
     return dataclasses.replace(

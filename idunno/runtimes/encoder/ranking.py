@@ -38,37 +38,24 @@ class _Request(msgspec.Struct):
     return_documents: bool = True
 
 
-class Reranker:
-    def __init__(self, engine: Engine, settings: Settings) -> None:
-        self._engine, self._activation, self._prompt = engine, ACTIVATIONS[settings.activation], settings.default_prompt
-        self._tokenization = settings.tokenization
-        self._truncation = engine.truncation(self._rows)
+def reranker(engine: Engine, settings: Settings) -> Predictor:
+    prompt = settings.default_prompt
 
-    def predictor(self) -> Predictor:
-        return Predictor(
-            self._predict,
-            "arrays",
-            [TensorSpec(name, TEXT, (None,), 0, "text") for name in ("query", "document")],
-            outputs=[TensorSpec("score", "float32", (None,), 0)],
-            truncation=self._truncation,
-            handlers={openai.RERANK: self._handle},
-        )
+    def rows(batch: Mapping[str, Any]) -> list[Row]:
+        return [(prompt + query, text) for query, text in zip(batch["query"], batch["document"], strict=True)]
 
-    def _rows(self, batch: Mapping[str, Any]) -> list[Row]:
-        return [(self._prompt + query, text) for query, text in zip(batch["query"], batch["document"], strict=True)]
-
-    def _predict(self, batch: Mapping[str, Any]) -> Generator[None, None, Array]:
-        found = yield from self._engine.encode(self._rows(batch), self._activation)
+    def predict(batch: Mapping[str, Any]) -> Generator[None, None, Array]:
+        found = yield from engine.encode(rows(batch), ACTIVATIONS[settings.activation])
         return np.concatenate(found.outputs)
 
-    def _handle(self, call: Call) -> Steps:
+    def handle(call: Call) -> Steps:
         request = call.read(_Request)
         request_fields.refuse(call.body, request_fields.PREFIXES | request_fields.RERANKING, "rerankers")
-        forbidding = forbids_truncation(call.body, self._tokenization)
-        query = self._prompt + request.query
+        forbidding = forbids_truncation(call.body, settings.tokenization)
+        query = prompt + request.query
         texts = [one if isinstance(one, str) else one.text for one in request.documents]
         pairs = [(query, text) for text in texts]
-        found = yield from self._engine.encode(pairs, lambda logits: float(logits[0]), forbidding=forbidding)
+        found = yield from engine.encode(pairs, lambda logits: float(logits[0]), forbidding=forbidding)
         scores = sigmoid(np.array(found.outputs)).tolist()
         count = request.top_n or (request.top_k if request.top_k > 0 else None)
         results = [
@@ -83,4 +70,14 @@ class Reranker:
             "usage": {"prompt_tokens": found.tokens, "total_tokens": found.tokens},
             "truncated": found.truncated,
         }
-        return Reply(body, self._truncation.note(len(found.truncated), len(texts)), found.tokens)
+        return Reply(body, truncation.note(len(found.truncated), len(texts)), found.tokens)
+
+    truncation = engine.truncation(rows)
+    return Predictor(
+        predict,
+        "arrays",
+        [TensorSpec(name, TEXT, (None,), 0, "text") for name in ("query", "document")],
+        outputs=[TensorSpec("score", "float32", (None,), 0)],
+        truncation=truncation,
+        handlers={openai.RERANK: handle},
+    )
