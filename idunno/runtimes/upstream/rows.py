@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -49,17 +49,9 @@ class _Scores(msgspec.Struct):
 
 def predictor(relay: Relay, model: str, handlers: Mapping[str, Handler], concurrency: int) -> Predictor:
     """For the first endpoint. `concurrency`: how many rows of a job the servers get at once."""
-    endpoint, ends_s = next(iter(handlers)), 0.0
+    endpoint = next(iter(handlers))
 
-    def timed(predict: Callable[[Any], Any]) -> Callable[[Any], Any]:
-        def call(batch: Any) -> Any:
-            nonlocal ends_s
-            ends_s = time.monotonic() + WAIT_S
-            return predict(batch)
-
-        return call
-
-    def ask(form: type[T], body: dict[str, Any]) -> T:
+    def ask(form: type[T], body: dict[str, Any], ends_s: float) -> T:
         try:
             return msgspec.convert(
                 relay.wait_for(request_for(model, endpoint, Call(body)), ends_s - time.monotonic()), form
@@ -67,25 +59,27 @@ def predictor(relay: Relay, model: str, handlers: Mapping[str, Handler], concurr
         except msgspec.ValidationError as error:
             raise ModelFailed(f"the server's response is not one of /{endpoint}: {error}") from None
 
-    def embed(texts: Sequence[str]) -> list[list[float]]:
-        found = ask(_Vectors, {"input": list(texts), "encoding_format": "float"}).data
+    def embed(texts: Sequence[str], ends_s: float) -> list[list[float]]:
+        found = ask(_Vectors, {"input": list(texts), "encoding_format": "float"}, ends_s).data
         if len(found) != len(texts):
             raise ModelFailed(f"the server sent {len(found)} vectors for {len(texts)} texts")
         return [one.embedding for one in sorted(found, key=lambda one: one.index)]
 
     def vectors(texts: Sequence[str]) -> Any:
+        ends_s = time.monotonic() + WAIT_S
         parts = (texts[at : at + TEXTS_MAX] for at in range(0, len(texts), TEXTS_MAX))
-        return np.array([vector for part in parts for vector in embed(part)], np.float32)
+        return np.array([vector for part in parts for vector in embed(part, ends_s)], np.float32)
 
     def scores(batch: Mapping[str, Any]) -> Any:
+        ends_s = time.monotonic() + WAIT_S
         pairs = zip(batch["query"], batch["document"], strict=True)
-        found = (ask(_Scores, {"query": str(query), "documents": [str(text)]}) for query, text in pairs)
+        found = (ask(_Scores, {"query": str(query), "documents": [str(text)]}, ends_s) for query, text in pairs)
         return np.array([one.results[0].relevance_score for one in found], np.float32)
 
     if endpoint in GENERATING:
         return chat_predictor({endpoint: handlers[endpoint]}, concurrency=concurrency)
     if endpoint == EMBEDDINGS:
-        return Predictor(timed(vectors), "texts", independent=INDEPENDENT, outputs=[VECTOR])
+        return Predictor(vectors, "texts", independent=INDEPENDENT, outputs=[VECTOR])
     if endpoint == RERANK:
-        return Predictor(timed(scores), "arrays", PAIR, independent=INDEPENDENT, outputs=[SCORE])
+        return Predictor(scores, "arrays", PAIR, independent=INDEPENDENT, outputs=[SCORE])
     return Predictor(handlers[endpoint], "bytes", stepwise=True, concurrency=concurrency, one_at_a_time=INDEPENDENT)
