@@ -8,6 +8,7 @@ from __future__ import annotations
 import ctypes
 import os
 import tempfile
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,16 +21,13 @@ _LC_ALL_MASK: Final = 0x1FBF  # <locale.h> of glibc; other systems take any name
 
 def open_session(path: str, options: ort.SessionOptions) -> ort.InferenceSession:
     """Raises what onnxruntime raises."""
+    attempt = partial(ort.InferenceSession, path, options, providers=["CPUExecutionProvider"])
     try:
-        return _session(path, options)
+        return attempt()
     except Exception as error:
         if LOCALE not in str(error) or not _substitute_locale():
             raise
-    return _session(path, options)
-
-
-def _session(path: str, options: ort.SessionOptions) -> ort.InferenceSession:
-    return ort.InferenceSession(path, options, providers=["CPUExecutionProvider"])
+    return attempt()
 
 
 def _substitute_locale() -> bool:

@@ -5,10 +5,10 @@ A classifier returns its label and its probabilities, each by the library's own 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +33,7 @@ def load(setup: Setup) -> Predictor:
         enter(setup.folder)  # for modules of the user's own steps
     with _naming_versions(setup.entry):
         predictor = _predictor(deserialize(setup.entry), setup)
-    return replace(predictor, predict=partial(_call, setup.entry, predictor.predict))
+    return replace(predictor, predict=_naming_versions(setup.entry)(predictor.predict))
 
 
 def _check_python(folder: Path) -> None:
@@ -108,11 +108,6 @@ def deserialize(path: Path) -> Any:
             f"{path.name} needs code of the script that saved it ({str(error).partition(' on ')[0]}): move that into a "
             "module beside it, save the model again, and deploy the folder"
         ) from error
-
-
-def _call(path: Path, predict: Callable[[Any], Any], batch: Any) -> Any:
-    with _naming_versions(path):
-        return predict(batch)
 
 
 @contextmanager

@@ -9,6 +9,7 @@ Rule 3: an offset is part of the base value.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -67,39 +68,35 @@ def _catboost_rows(model: Any) -> int:
     return 8_192 if (leaves**2).sum() * max(1, len(labels_of(model)) - 1) <= CATBOOST_STEPS_MAX else 1
 
 
+@dataclass(eq=False)
 class _Steps:
-    def __init__(
-        self,
-        steps: Sequence[Any],
-        compute: _Compute,
-        own_names: Sequence[str],
-        classes: Sequence[str],
-        offset: Offset | None,
-    ) -> None:
-        self._steps, self._compute, self._own_names, self._classes = steps, compute, own_names, classes
-        self._offset = offset
-        self._features: list[str] = []
+    steps: Sequence[Any]
+    compute: _Compute
+    own_names: Sequence[str]
+    classes: Sequence[str]
+    offset: Offset | None
+    features: Sequence[str] = ()
 
     def __call__(self, batch: Any, names: Sequence[str] = ()) -> Contributions:
-        if self._offset is not None:
-            batch, offsets = self._offset.split(batch)
-            names = [name for name in names if name != self._offset.name or self._offset.is_feature]
-        for step in self._steps:
+        if self.offset is not None:
+            batch, offsets = self.offset.split(batch)
+            names = [name for name in names if name != self.offset.name or self.offset.is_feature]
+        for step in self.steps:
             batch = step.transform(batch)
-        values = self._compute(batch)
-        if self._offset is not None:
+        values = self.compute(batch)
+        if self.offset is not None:
             values[:, 0, -1] += offsets
-        self._features = self._features or self._name_features(names, values.shape[2] - 1)
-        return Contributions(values, self._features, self._classes)
+        self.features = self.features or self._name_features(names, values.shape[2] - 1)
+        return Contributions(values, self.features, self.classes)
 
     def _name_features(self, inputs: Sequence[str], width: int) -> list[str]:
         names: Any = list(inputs) or None
-        for step in () if self._own_names else self._steps:
+        for step in () if self.own_names else self.steps:
             try:
                 names = step.get_feature_names_out(getattr(step, "feature_names_in_", names))
             except (AttributeError, TypeError, ValueError):  # the step does not say what it makes
                 names = None
-        found = list(map(str, self._own_names or (() if names is None else names)))
+        found = list(map(str, self.own_names or (() if names is None else names)))
         return found if len(found) == len(set(found)) == width else [f"x{at}" for at in range(width)]
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -257,15 +258,8 @@ class Walk:
         if has_names and class_of(steps[0]) == "sklearn.DictVectorizer":
             words = categories_by_key(steps[0].feature_names_, steps[0].separator)
             return {key: categorical(some) for key, some in words.items()}
-        rest = Walk(_Steps(steps), self._categoricals)
+        rest = Walk(SimpleNamespace(steps=list(enumerate(steps))), self._categoricals)
         return rest.columns if rest.names else {}
-
-
-class _Steps:
-    """The rest of a pipeline."""
-
-    def __init__(self, steps: Sequence[Any]) -> None:
-        self.steps = list(enumerate(steps))
 
 
 def _encoded(categories: Any) -> TrainedColumn:
