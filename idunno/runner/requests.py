@@ -350,7 +350,7 @@ class _BatchRun:
                 if batch.errors and batch.request_of(positions[first]) in batch.errors:
                     first += 1
                     continue
-                # A search for bad rows starts again in each chunk, and its caller sizes the request.
+                # A search for bad rows restarts in each chunk, and its caller sizes the request.
                 rows = len(positions) if self.context.row_errors else self._chunk_size.rows(CHUNK_S)
                 if self.context.contributions:
                     rows = self._model.inner.explainer.chunk_rows(rows)

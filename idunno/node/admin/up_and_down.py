@@ -16,6 +16,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -23,7 +24,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.descriptors import sync_directory
-from idunno.base.errors import Conflict, DiskFailed, InvalidArgument
+from idunno.base.errors import Conflict, DiskFailed, IdunnoError, InvalidArgument
 from idunno.coordinator.api import Member
 from idunno.models.hosted.needs import NO_LABELS, checked_labels
 from idunno.node.admin.background import spawn
@@ -220,8 +221,10 @@ async def _with_addresses(members: list[Member], started: list[Path]) -> list[Me
     by_name = {member.name: member for member in members}
     for node in started:
         if node.name in by_name:
-            own = await ask(node, HTTP_ADDRESSES, Empty())
-            by_name[node.name] = msgspec.structs.replace(by_name[node.name], http=" ".join(own.http), urls=own.urls)
+            with suppress(IdunnoError):  # the scheduler's list is nearly always right
+                own = await ask(node, HTTP_ADDRESSES, Empty())
+                http = " ".join(own.http)
+                by_name[node.name] = msgspec.structs.replace(by_name[node.name], http=http, urls=own.urls)
     return list(by_name.values())
 
 

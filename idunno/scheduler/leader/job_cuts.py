@@ -28,12 +28,14 @@ class JobCuts:
         """What the cluster offers the job now."""
         ledger, workers = self._cluster.machine.ledger, self._dispatch.workers.values()
         all_slots = [worker.slots for worker in workers if worker.ready]
+        others = ledger.unfinished_tasks().ready - ledger.counts(record.job).ready
+        most_are_busy = 2 * sum(bool(worker.leases) for worker in workers) > len(all_slots)
         return Capacity(
             workers=self._dispatch.loaded_count(record.model),
             slots=sum(worker.slots for worker in workers if record.model in worker.ready),
             shortest_us=shortest_task_us(len(all_slots), sum(all_slots)),
             is_alone=ledger.pending_models() <= {record.model},
-            has_backlog=ledger.unfinished_tasks().ready - ledger.counts(record.job).ready > 2 * sum(all_slots),
+            has_backlog=most_are_busy and others > 2 * sum(all_slots),
         )
 
     def task_done(self, done: TaskDone) -> None:
@@ -48,7 +50,9 @@ class JobCuts:
         if done.job not in self._resizers:
             self._resizers[done.job] = Resizer(ledger.task_queries(done.job), record.call_us)
         resizer = self._resizers[done.job]
-        resizer.record(FinishedTask(done.timing.sum_us, done.timing.count, done.size), len(record.cuts))
+        resizer.record(
+            FinishedTask(done.timing.sum_us, done.timing.count, max(done.size, done.stage_bytes)), len(record.cuts)
+        )
         queued = self._dispatch.queues.ready_of_job(done.job)
         if resize := resizer.resize(cut.task_queries, queued, self.capacity(record)):
             self._cut(record, cut.task_queries, resize, resizer.typical.took_us)

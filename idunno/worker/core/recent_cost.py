@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from idunno.base.latency import Timing
-from idunno.jobs.cost import GROWTH, Cost, CostProbe
+from idunno.jobs.cost import CALL_QUERIES, GROWTH, Cost, CostProbe
 
+LARGE_JOB_US: Final = 60_000_000
+"""Such a job may get long tasks, which must not be sized by the rows of another input."""
 DECAY: Final = 0.8
 """The decay of older tasks' weight at each measurement: the last five make up two thirds."""
 
@@ -44,9 +46,9 @@ class RecentCost:
         self._rows = self._rows * DECAY + timing.count
         self._us = self._us * DECAY + timing.sum_us
 
-    def needs_probe(self, rows_max: int) -> bool:
-        """Whether a probe of up to so many rows would show more than the earlier ones."""
-        return rows_max > max(1, GROWTH * self.probed_rows)
+    def needs_probe(self, rows: int) -> bool:
+        """Whether a job is large, or its probe would show more than the earlier ones."""
+        return self.task_us(rows) > LARGE_JOB_US or min(rows, CALL_QUERIES) > max(1, GROWTH * self.probed_rows)
 
     def start_from(self, probe: CostProbe) -> None:
         if probe.rows:

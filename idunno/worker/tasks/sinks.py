@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.disk import Buffer, opened
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
 from idunno.coordinator.state_machine.schema.names import output_name
@@ -46,7 +48,7 @@ class StoredBlocks:
         elif state.has_file:
             body = await context.disk.read_all(state.out_path, bytes_max=SMALL_BYTES_MAX)
         done = TaskDone(context.me, lease.job, lease.task, put, size, blocks, result.done, result.errors, result.timing)
-        return TASK_DONE, done, body
+        return TASK_DONE, replace(done, stage_bytes=state.stage_bytes), body
 
     async def _upload_file(self, size: int) -> Uploaded:
         offset = 0

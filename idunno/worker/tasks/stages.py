@@ -146,7 +146,8 @@ class Stages:
             inputs = await self._split_inputs(file, file.split)
             rows = range(inputs[0].rows)
             self._state.times.queries = len(rows)
-        return (await self._pass(file, inputs, rows)).result
+        result, _, self._state.stage_bytes = await self._pass(file, inputs, rows)
+        return result
 
     async def _count_readers(self, file: InputFile) -> list[RowCount]:
         """Count a stored input with each reader. Raises InvalidArgument unless they agree."""

@@ -85,6 +85,7 @@ class TaskState:
         rows = 0 if lease.is_dataset else lease.last - lease.first
         self.times = TaskTimes(lease.job, lease.task, lease.attempt, lease.model, rows, self.clock())
         self.out_path = context.scratch.new_path()
+        self.stage_bytes = 0  # as in TaskDone
         self.has_file = True  # an output file may exist, and must be removed
         self.group: tuple[object, ...] = ()  # equal for tasks that may run in one request
         self.group_result: TaskResult | None = None  # its result, if it ran in another task's request

@@ -71,3 +71,10 @@ async def test_a_machine_that_becomes_very_slow_keeps_several_rows_in_a_task():
         model.row_s = 0.5
         await job
         assert 80 < len(fleet.done) < 500
+
+
+async def test_results_share_appends_to_the_log():
+    async with fleet_of(50, 1) as fleet:
+        await fleet.deploy("model", Model(0.01))
+        took_s = await fleet.infer("model", 50_000)
+        assert len({at_s for at_s, _, _ in fleet.done}) < 5 * took_s < len(fleet.done) / 5

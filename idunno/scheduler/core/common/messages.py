@@ -159,6 +159,7 @@ class TaskDone(msgspec.Struct, frozen=True):
     done: int
     errors: int
     timing: Timing
+    stage_bytes: int = 0  # the largest output of an application's stages
 
 
 class DatasetTaskDone(msgspec.Struct, frozen=True):

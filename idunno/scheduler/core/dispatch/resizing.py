@@ -19,6 +19,8 @@ BOUND_FACTOR: Final = 1.5
 """The same, where the cluster's size decides: tasks that are too short overload the leader."""
 GAIN_MIN: Final = 2
 """A larger size is restored, or kept, if it has done this many times the rows per second."""
+GROWN_US_MAX: Final = 200_000_000
+"""No cut makes tasks take longer, even if all their time is that of rows: they would time out."""
 FEW_QUERIES: Final = 4
 """No cut makes tasks smaller than this, or than the plan did. Smaller ones are tried this many
 times larger once, since their time may be nearly all fixed cost."""
@@ -64,10 +66,18 @@ class Resizer:
         self._count += 1
         self._recent.append(task)
         if self._count == RESULTS_MIN << cuts and self._before_cut is not None:
-            small, large = sorted((self._before_cut, self.typical), key=lambda one: one.queries)
-            self._call_us = max(self._planned_call_us, _fixed_us(small, large))
-            is_faster = large.queries * small.took_us >= GAIN_MIN * small.queries * large.took_us
-            self._proven = large if is_faster else None
+            self._compare(*sorted((self._before_cut, self.typical), key=lambda one: one.queries))
+
+    def _compare(self, small: FinishedTask, large: FinishedTask) -> None:
+        """Learn from two sizes, unless the costs have clearly changed between them."""
+        earlier = self._proven or large
+        self._call_us, self._proven = self._planned_call_us, None
+        if small.queries == large.queries or small.took_us > 2 * large.took_us:
+            return
+        row_us = max(0, large.took_us - small.took_us) / (large.queries - small.queries)
+        self._call_us = max(self._call_us, round(small.took_us - small.queries * row_us))
+        if large.queries * small.took_us >= GAIN_MIN * small.queries * large.took_us:
+            self._proven = max(large, earlier, key=lambda one: one.queries)
 
     def resize(self, size: int, queued: int, capacity: Capacity) -> Resize | None:
         """What to do with `queued` tasks of `size` rows that no worker has yet; None: keep them."""
@@ -80,6 +90,7 @@ class Resizer:
         better = max(better, self._queries_min)
         if self._proven is not None and task.took_us < RESIZE_FACTOR * self._proven.took_us:
             better = max(better, self._proven.queries)
+        better = min(better, size * max(1, GROWN_US_MAX // max(1, task.took_us)))
         if better >= size * (BOUND_FACTOR if task.took_us < capacity.shortest_us else RESIZE_FACTOR):
             return Resize(queued, better)
         if self._is_worth_a_trial(size, queued, capacity):
@@ -100,11 +111,3 @@ class Resizer:
         is_long_job = queued >= 4 * FEW_QUERIES * max(capacity.slots, RESULTS_MIN << (self._cuts + 1))
         is_tiny = size <= FEW_QUERIES and self.typical.took_us <= AMORTIZED_US_MAX
         return is_tiny and is_long_job and self._before_cut is None
-
-
-def _fixed_us(small: FinishedTask, large: FinishedTask) -> int:
-    """The time of a task without rows, on the line through two tasks of different sizes."""
-    if small.queries == large.queries:
-        return 0
-    row_us = max(0, large.took_us - small.took_us) / (large.queries - small.queries)
-    return round(small.took_us - small.queries * row_us)

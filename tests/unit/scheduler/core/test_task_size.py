@@ -55,3 +55,11 @@ def test_a_cut_that_saved_no_time_is_undone():
     assert smaller < 1_000
     finish(resizer, smaller, 0.81, cuts=1)
     assert resizer.resize(smaller, 8_000, cluster(4, 1)).queries >= 4_000
+
+
+@pytest.mark.parametrize("took_s", [10, 25])
+def test_rows_that_keep_getting_slower_do_not_bring_back_tasks_that_would_time_out(took_s):
+    resizer = Resizer(1_000, 0)
+    finish(resizer, 1_000, 10)
+    finish(resizer, 25, took_s, cuts=1)
+    assert resizer.resize(25, 8_000, cluster(4, 1)).queries * took_s / 25 < 300
