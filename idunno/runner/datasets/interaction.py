@@ -40,7 +40,7 @@ def checked(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader:
 
 
 def checked_across(
-    model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, readers: Sequence[SplitReader], *, is_hurried: bool
+    model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, readers: Sequence[SplitReader]
 ) -> BatchPolicy:
     """On the first rows of several files: code may group by a key that each file has only once. The
     check parts even from odd rows, so each file gives an odd number."""
@@ -54,20 +54,12 @@ def checked_across(
             for chunk in read_chunks(reader, range(max(0, rows.start - start), min(rows.stop, end) - start), Budget())
         ]
 
-    return _check(model, policy, spec, starts[-1], read, is_hurried=is_hurried)
+    return _check(model, policy, spec, starts[-1], read)
 
 
-def _check(
-    model: BatchedModel,
-    policy: BatchPolicy,
-    spec: DatasetSpec,
-    count: int,
-    read: verdicts.Read,
-    *,
-    is_hurried: bool = False,
-) -> BatchPolicy:
+def _check(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, count: int, read: verdicts.Read) -> BatchPolicy:
     context = model.context(params=parameters.for_model(model.signature, spec.params)[0])
-    return verdicts.check_job(model, context.with_policy(policy), count, read, is_part=True, is_hurried=is_hurried)
+    return verdicts.check_job(model, context.with_policy(policy), count, read, is_part=True)
 
 
 def plan_of(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader: SplitReader) -> Plan:

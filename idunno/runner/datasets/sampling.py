@@ -44,8 +44,6 @@ FIRST_FILE_US: Final = 60_000
 """The time to which the runs on the first file grow."""
 OTHERS_NS: Final = 200_000_000
 """The time for the rows of all other files."""
-HURRIED_ROW_NS: Final = 4_000_000
-"""With cheaper rows, the full check across files takes less than half a second."""
 SLOW_ROW_NS: Final = 2_000_000_000
 """If a row takes this long, no other file is tried."""
 
@@ -152,8 +150,7 @@ class Sampler:
             if self._findings.form == "null" or self._probe.row_ns < SLOW_ROW_NS:
                 self._try(path, reader, types)
         if self._plan is not None and len(self._good) > 1 and not spec.per_file and self._model.policy.whole:
-            is_hurried = self._is_hurried and self._probe.row_ns > HURRIED_ROW_NS
-            policy = checked_across(self._model, self._policy(self._plan), spec, self._good, is_hurried=is_hurried)
+            policy = checked_across(self._model, self._policy(self._plan), spec, self._good)
             self._plan = plan_of(self._model, policy, spec, self._good[0])
         return types
 
