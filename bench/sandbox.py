@@ -21,9 +21,10 @@ import numpy as np
 import uvloop
 from job_clusters import cluster_of, run
 
-from idunno.ipc.control import Run
+from idunno.ipc.control import Load, Run
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.hosting.runner import ProcessRole
 from idunno.worker.tasks.scorers import INLINE_BYTES_MAX
 
 DIGITS = Path(__file__).parents[1] / "examples" / "digits" / "digits.onnx"
@@ -40,7 +41,7 @@ async def one_process(factory: ChildFactory, folder: Path) -> dict[str, float]:
 
     runner = await factory()
     note("start")
-    await runner.load("digits", str(folder / "model"), "onnx", threads=1, timeout_s=60)
+    await runner.load(Load(str(folder / "model"), "onnx", 1), ProcessRole("digits"), timeout_s=60)
     note("load")
     for rows, count in ((1, 1000), (100, 200), (1000, 50), (100_000, 1)):
         for _ in range(count):

@@ -9,9 +9,11 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.ipc.control import Loaded
+from idunno.ipc.control import Load, Loaded
 from idunno.models.hosted.devices import DeviceUse, Gpu
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Kind
@@ -20,7 +22,7 @@ from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import PLAIN, Spare
-from idunno.worker.hosting.runner import ModelDied, Network, Runner
+from idunno.worker.hosting.runner import ModelDied, Network, ProcessRole, Runner
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.hosting.working_folder import COPIED_BYTES_MAX
 from idunno.worker.storage.signatures import StoredSignature
@@ -110,15 +112,16 @@ class ModelProcesses:
         self.count += 1
         runner: Runner | None = None
         is_heir = replaces is not None and replaces is self._main
-        load_into = partial(
-            self._load_into,
-            folder=folder,
-            signature=signature,
-            is_private=is_private,
-            is_writable=self._is_writable,
-            secrets=secrets,
-            is_heir=is_heir,
-        )
+        assignment = self._assignment
+
+        async def load_into(runner: Runner, *, check_batching: bool, is_writable: bool = self._is_writable) -> Loaded:
+            threads = self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main)
+            request = Load(folder, assignment.runtime, threads, signature, check_batching)
+            request = replace(request, has_effects=bool(assignment.access.ports), secrets=dict(secrets or {}))
+            role = ProcessRole(assignment.model, assignment.version, is_private, is_writable)
+            runner.on_exit = partial(self._on_exit, runner)
+            return await runner.load(request, role, timeout_s=LOAD_S)
+
         try:
             runner = await self._take(gpu)
             try:
@@ -169,31 +172,3 @@ class ModelProcesses:
         if is_first:
             self._main = runner
         return runner
-
-    async def _load_into(
-        self,
-        runner: Runner,
-        *,
-        folder: str,
-        signature: Signature | None,
-        check_batching: bool,
-        is_private: bool,
-        is_writable: bool,
-        secrets: Mapping[str, str] | None,
-        is_heir: bool,
-    ) -> Loaded:
-        return await runner.load(
-            self._assignment.model,
-            folder,
-            self._assignment.runtime,
-            threads=self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main),
-            timeout_s=LOAD_S,
-            signature=signature,
-            check_batching=check_batching,
-            version=self._assignment.version,
-            on_exit=partial(self._on_exit, runner),
-            is_private=is_private,
-            is_writable=is_writable,
-            has_effects=bool(self._assignment.access.ports),
-            secrets=secrets,
-        )

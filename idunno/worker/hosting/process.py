@@ -15,7 +15,7 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
@@ -72,7 +72,7 @@ from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.cpu_use import CpuUse
-from idunno.worker.hosting.runner import CodeFailed, ModelDied, Network, Runner
+from idunno.worker.hosting.runner import CodeFailed, ModelDied, Network, ProcessRole, Runner
 from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
@@ -183,7 +183,7 @@ class ChildRunner:
         self._died_in_request = False  # in an online request, that is
         self._state = "starting"
         self._model = ""
-        self._on_exit: Callable[[bool], None] = lambda had_requests: None
+        self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self._call_s, self._is_web = CALL_S, False
         self._hang_timer: asyncio.TimerHandle | None = None
         self._header = b""  # of a response whose body has not been read yet
@@ -232,42 +232,27 @@ class ChildRunner:
     async def prepare(self, runtime: str, threads: int) -> None:
         await self._call(Prepare(runtime, threads), Ready, "import its libraries", LOAD_S)
 
-    async def load(
-        self,
-        model: str,
-        folder: str,
-        runtime: str,
-        *,
-        threads: int,
-        timeout_s: float,
-        signature: Signature | None = None,
-        check_batching: bool = True,
-        version: int = 0,
-        on_exit: Callable[[bool], None] = lambda had_requests: None,
-        is_private: bool = False,
-        is_writable: bool = False,
-        has_effects: bool = False,
-        secrets: Mapping[str, str] | None = None,
-    ) -> Loaded:
-        self._model, self._on_exit = model, on_exit
+    async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
+        self._model = role.model
+        folder, runtime, signature = request.folder, request.runtime, request.signature
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         if self.alive:
-            folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code, is_writable=is_writable)
-        self._begin_log(version, folder)
+            runs_code = kind(runtime).runs_code
+            folder = await self._files.share_model(folder, runs_code=runs_code, is_writable=role.is_writable)
+        self._begin_log(role.version, folder)
         self._sandbox.slows_prints = runtime == WEB
-        request = Load(folder, runtime, threads, signature, check_batching, self._gpu, has_effects, dict(secrets or {}))
-        if secrets:
-            self._stderr.mask = await asyncio.to_thread(Mask, secrets.values())
-        loaded = await self._call(request, Loaded, LOAD, timeout_s)
+        if request.secrets:
+            self._stderr.mask = await asyncio.to_thread(Mask, request.secrets.values())
+        loaded = await self._call(replace(request, folder=folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")
         self._is_web = runtime == WEB
         self._cpu_use, self._call_s = CpuUse(self.pid, counts_waits=not self._is_web), call_timeout_s(loaded.signature)
-        if is_private:
+        if role.is_private:
             self._lines.on_lines = None  # the rows of a replay or an example reach no log
             return loaded
         if self._channel is not None:
-            self._channel.model, self._channel.version = model, version
+            self._channel.model, self._channel.version = role.model, role.version
             self._hang_timer = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)
         self._publish(loaded.signature)
         return loaded
@@ -487,7 +472,7 @@ class ChildRunner:
             self._channels.ended(channel)
             channel.close()
             self._channel = None
-        self._on_exit(had_requests)
+        self.on_exit(had_requests)
 
     def _publish(self, signature: Signature | None) -> None:
         if self._channel is not None:

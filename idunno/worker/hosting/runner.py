@@ -16,6 +16,7 @@ from idunno.ipc.control import (
     FixOutputs,
     Inspect,
     Inspected,
+    Load,
     Loaded,
     Replayed,
     RowCount,
@@ -46,12 +47,23 @@ class CodeFailed(ModelFailed):
         self.recurs = recurs
 
 
+@dataclass(frozen=True, slots=True)
+class ProcessRole:
+    """What a process is loaded for. Only the agent needs to know it."""
+
+    model: str
+    version: int = 0
+    is_private: bool = False  # it gets no online requests
+    is_writable: bool = False  # it runs in a copy of the model's folder
+
+
 class Runner(Protocol):
     """A process that holds at most one model. Every method but `close` raises ModelDied if the
     process died, ModelFailed if it timed out and was killed, and any error that the child returned:
     InvalidArgument for an unreadable input, ModelFailed with the model's own message."""
 
     task_threads: int  # as in Run
+    on_exit: Callable[[bool], None]  # called on any exit, with whether the process had online requests
 
     @property
     def alive(self) -> bool: ...
@@ -75,28 +87,8 @@ class Runner(Protocol):
         """Import the kind's libraries, for a later `load` with these threads."""
         ...
 
-    async def load(
-        self,
-        model: str,
-        folder: str,
-        runtime: str,
-        *,
-        threads: int,
-        timeout_s: float,
-        signature: Signature | None = None,
-        check_batching: bool = True,
-        version: int = 0,
-        on_exit: Callable[[bool], None] = lambda had_requests: None,
-        is_private: bool = False,
-        is_writable: bool = False,
-        has_effects: bool = False,
-        secrets: Mapping[str, str] | None = None,
-    ) -> Loaded:
-        """Load the model from the absolute `folder`. Without a signature the process derives one;
-        `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override
-        `timeout_s`. `on_exit` is called on any exit, with whether the process had online
-        requests. `is_private`: it gets none. `is_writable`: it runs in a copy of the folder.
-        `has_effects`: it gets no synthetic rows."""
+    async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
+        """Load the model on the process's own device. model.toml may override the timeout."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:

@@ -22,6 +22,7 @@ from idunno.gateway.inference.core.request import Body, ModelRoute, Stopping
 from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
+from idunno.ipc.control import Load
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Packets
 from idunno.models.hosted.web import BODY_BYTES_MAX, REQUESTS_MAX, WebRequest
@@ -34,6 +35,7 @@ from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.model_processes import ModelProcesses
 from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.hosting.runner import ProcessRole
 from idunno.worker.hosting.warm_runners import WarmRunners
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Request, has_replica, invite, world
@@ -102,7 +104,7 @@ class Site:
         (folder / ENTRY).write_bytes(msgspec.json.encode(entry))
         self.runner = await ChildFactory(Sandboxes(str(self.folder / str(time.time_ns()))), channels=self.channels)()
         self.stack.push_async_callback(self.runner.close)
-        loaded = await self.runner.load("m", str(folder), "web", threads=1, timeout_s=30, version=version)
+        loaded = await self.runner.load(Load(str(folder), "web", 1), ProcessRole("m", version), timeout_s=30)
         *_, self.channel = self.channels
         self.routes[version] = ModelRoute(
             model="m", version=version, state="deployed", signature=loaded.signature, holders=("n2",)

@@ -17,7 +17,7 @@ from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.inputs.common.rows import Array
-from idunno.ipc.control import Count, Run
+from idunno.ipc.control import Count, Load, Run
 from idunno.ipc.inference import BatchResponse, BodyRequest, RowsRequest, decode_response, encode
 from idunno.ipc.packets import INLINE_BYTES, Ended, Packets
 from idunno.models.signature import rules_of
@@ -25,6 +25,7 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.hosting import process
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.process import ChildFactory, ChildRunner
+from idunno.worker.hosting.runner import ProcessRole
 from tests.support.samples.onnx_graphs import encoder
 from tests.support.worker import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until
 
@@ -83,7 +84,7 @@ async def opened(folder: Path, model: Path) -> AsyncIterator[tuple[ChildRunner, 
     runner = await ChildFactory(Sandboxes(str(folder)), channels=channels)()
     assert isinstance(runner, ChildRunner)
     try:
-        await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, version=3)
+        await runner.load(Load(str(model), "onnx", 1), ProcessRole("m", 3), timeout_s=LIMIT_S)
         (channel,) = channels
         assert (channel.model, channel.version) == ("m", 3)
         yield runner, Asker(channel)
@@ -225,7 +226,7 @@ async def test_only_tasks_settle_whether_rows_run_together(tmp_path: Path) -> No
     model, rows = add_one(tmp_path / "m"), np.array([[1, 2], [3, 4]], np.float32)
     channels = ProcessChannels()
     runner = await ChildFactory(Sandboxes(str(tmp_path)), channels=channels)()
-    await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, check_batching=False)
+    await runner.load(Load(str(model), "onnx", 1, prove=False), ProcessRole("m"), timeout_s=LIMIT_S)
     (channel,) = channels
     for _ in range(2):
         assert channel.signature is not None

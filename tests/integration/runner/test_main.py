@@ -29,6 +29,7 @@ from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.hosting import process as model_process
 from idunno.worker.hosting.process import ChildFactory, ChildRunner
+from idunno.worker.hosting.runner import ProcessRole
 from tests.support.worker import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 
 LIMIT_S = 20.0
@@ -40,7 +41,7 @@ async def child(folder: Path, model: Path | None = None) -> AsyncIterator[ChildR
     assert isinstance(runner, ChildRunner)
     try:
         if model is not None:
-            await runner.load("digits", str(model), "onnx", threads=1, timeout_s=LIMIT_S)
+            await runner.load(Load(str(model), "onnx", 1), ProcessRole("digits"), timeout_s=LIMIT_S)
         yield runner
     finally:
         await runner.close()
@@ -309,9 +310,9 @@ def test_a_file_that_is_no_model_is_refused_and_the_child_can_load_another(tmp_p
 
     async def work(runner: ChildRunner) -> None:
         with pytest.raises(ModelFailed, match=r"^model.onnx cannot be loaded: ") as caught:
-            await runner.load("wrong", str(wrong), "onnx", threads=1, timeout_s=LIMIT_S)
+            await runner.load(Load(str(wrong), "onnx", 1), ProcessRole("wrong"), timeout_s=LIMIT_S)
         assert "\n" not in str(caught.value)
-        loaded = await runner.load("right", str(digits(tmp_path)), "onnx", threads=1, timeout_s=LIMIT_S)
+        loaded = await runner.load(Load(str(digits(tmp_path)), "onnx", 1), ProcessRole("right"), timeout_s=LIMIT_S)
         assert loaded.summary.startswith("image")
 
     with_child(work, tmp_path)

@@ -27,6 +27,7 @@ from idunno.ipc.control import (
     FixOutputs,
     Inspect,
     Inspected,
+    Load,
     Loaded,
     RowCount,
     Run,
@@ -37,7 +38,7 @@ from idunno.ipc.control import (
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Scoring, TextRange, Types
 from idunno.models.signature import Signature
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.hosting.runner import ModelDied, ProcessRole
 from tests.simulation.fakes.requests import SimChannel, answer_to
 
 READ_MAX = 1 << 30
@@ -85,7 +86,8 @@ class SimRunner:
     async def prepare(self, runtime: str, threads: int) -> None:
         raise AssertionError("these models are never timed, so they have no spare of their own")
 
-    async def load(self, model: str, folder: str, runtime: str, *, timeout_s: float, **more: object) -> Loaded:
+    async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
+        model, folder = role.model, request.folder
         await self._take(self._cost.load_s, timeout_s)
         files = await self._disk.list(self._path(folder))
         if not files:
@@ -199,12 +201,12 @@ class ServingRunner(SimRunner):
     async def prepare(self, runtime: str, threads: int) -> None:
         raise AssertionError("these models are never timed, so they have no spare of their own")
 
-    async def load(self, model: str, folder: str, runtime: str, *, timeout_s: float, **more: Any) -> Loaded:
-        self._ended = more["on_exit"]
-        loaded = await super().load(model, folder, runtime, timeout_s=timeout_s)
+    async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
+        self._ended = self.on_exit
+        loaded = await super().load(request, role, timeout_s=timeout_s)
         if not self.alive:
             raise ModelDied("model died: signal 9 (killed)", "signal 9 (killed)", killed=True)
-        self._channel.model, self._channel.version = model, more["version"]
+        self._channel.model, self._channel.version = role.model, role.version
         self._channels.opened(self._channel, None)
         return loaded
 

@@ -51,8 +51,8 @@ class _Runner(SimRunner):
         super().__init__("", None, Cost(), fleet.rng, Counter())
         self._fleet = fleet
 
-    async def load(self, model, *_, **__):
-        self._model = model
+    async def load(self, request, role, *, timeout_s):
+        self._model = role.model
         await asyncio.sleep(self._cost.load_s)
         return Loaded("row -> number")
 

@@ -13,7 +13,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
-from idunno.ipc.control import Count, Loaded, RowCount, Run, Survey, Surveyed, TaskResult
+from idunno.ipc.control import Count, Load, Loaded, RowCount, Run, Survey, Surveyed, TaskResult
 from idunno.models.signature import Signature
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.scheduler.core.common.messages import (
@@ -32,7 +32,7 @@ from idunno.scheduler.core.common.messages import (
 )
 from idunno.wire.calls import Empty, Method
 from idunno.worker.agent import Agent, WorkerConfig
-from idunno.worker.hosting.runner import ModelDied, Runner, RunnerFactory
+from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner, RunnerFactory
 from tests.support.worker import MemoryFiles, assigned_models, rng, until
 
 ME = NodeId("00000000000000aa")
@@ -132,18 +132,18 @@ class FakeRunner:
     async def prepare(self, runtime: str, threads: int) -> None:
         self.world.prepared.append(runtime)
 
-    async def load(self, model: str, folder: str, runtime: str, **more: Any) -> Loaded:
-        self.world.loads.append(model)
-        self.world.threads.append(more["threads"])
+    async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
+        self.world.loads.append(role.model)
+        self.world.threads.append(request.threads)
         self.world.idle = self
-        self.ended: Callable[[bool], None] = more["on_exit"]
+        self.ended: Callable[[bool], None] = self.on_exit
         await self.world.may_load.wait()
-        if more["check_batching"] and self.world.made_up_kills:
+        if request.prove and self.world.made_up_kills:
             self.alive = False
             raise ModelDied("model m died: signal 8 (floating point exception)", "signal 8", killed=False)
         if self.world.load_errors:
             raise self.world.load_errors.pop(0)
-        return Loaded("x -> y", more["signature"] or self.world.signature, self.world.load_ms.get(model, 0))
+        return Loaded("x -> y", request.signature or self.world.signature, self.world.load_ms.get(role.model, 0))
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         self.world.settled.append(signature)

@@ -14,10 +14,11 @@ from idunno.features.gpus.api import CHECK_GPUS, CHECK_S, TRIAL_S, CheckGpus
 from idunno.features.gpus.core import findings
 from idunno.features.gpus.core.settings import Discovered
 from idunno.features.gpus.core.steps import Step, step_in
+from idunno.ipc.control import Load
 from idunno.models.hosted.devices import Gpu
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role
-from idunno.worker.hosting.runner import RunnerFactory
+from idunno.worker.hosting.runner import ProcessRole, RunnerFactory
 
 
 class OptedIn(msgspec.Struct, frozen=True):
@@ -77,9 +78,8 @@ async def try_gpu(node: str, gpu: Gpu, spawn: RunnerFactory, versions: dict[str,
     except IdunnoError as error:
         return findings.failed(node, gpu, Step.SANDBOX, str(error), versions)
     try:
-        loaded = await runner.load(
-            "tiny", str(TINY_MODEL), "onnx", threads=1, timeout_s=TRIAL_S, check_batching=False, is_private=True
-        )
+        request = Load(str(TINY_MODEL), "onnx", threads=1, prove=False)
+        loaded = await runner.load(request, ProcessRole("tiny", is_private=True), timeout_s=TRIAL_S)
     except IdunnoError as error:
         return findings.failed(node, gpu, step_in(str(error)) or Step.SANDBOX, str(error), versions)
     finally:
