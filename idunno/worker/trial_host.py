@@ -28,7 +28,7 @@ class TrialHost(ModelHost):
             log.info("no room to try the model", extra={"model": self.assignment.model})
 
     async def _try(self, *, was_worker: bool) -> None:
-        self._signature_file = await self._register()
+        await self._register()
         failure = self._loader.failures.get(self.key)
         has_effects = bool(self.assignment.access.ports)
         if self._loader.is_proved(self.key) or (has_effects and not was_worker):
@@ -45,7 +45,7 @@ class TrialHost(ModelHost):
             if was_worker:
                 self._measure(runner)
                 self._loader.memory.check_limit(self.key)
-        self._loader.record_load(self.key, self._processes.load_ms)
+        self._loader.record_load(self.key, self.processes.load_ms)
 
 
 def _lacks_room(error: IdunnoError) -> bool:

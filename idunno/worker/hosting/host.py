@@ -90,8 +90,8 @@ class ModelHost:
         self._prepare_replay, self._is_replaying = prepare_replay, False
         self.example = ExampleCheck()
         self._files = ModelFiles(cache)
-        self._processes = ModelProcesses(assignment, runners, cores, self._on_process_exit)
-        self._queue = ProcessQueue(self.key, self._processes, loads, lambda: self.state == "ready", self._load_extra)
+        self.processes = ModelProcesses(assignment, runners, cores, self._on_process_exit)
+        self._queue = ProcessQueue(self.key, self.processes, loads, lambda: self.state == "ready", self._load_extra)
         source = secrets if secrets is not None and assignment.access.secret_names else SecretSource()
         self.restarts = Restarts(self.key, source, self._replace)
         self._has_spares = runners.is_on
@@ -100,7 +100,7 @@ class ModelHost:
         self._code, self._exit_stack = code, AsyncExitStack()
         self.has_one_process = False
         self.device: DeviceUse | None = None  # what its last load on a GPU found
-        self._signature_file: StoredSignature | None = None
+        self._signature_file: StoredSignature  # set by `_register`, which comes before all loads
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
         self._crashes = 0  # consecutive ones, with no completed task in between
         self._memory_at_ms = 0  # when it was last measured
@@ -132,7 +132,7 @@ class ModelHost:
     @property
     def processes_max(self) -> int:
         """The number of processes that fill the worker's cores."""
-        return self._processes.maximum(self._loader.now_ms())
+        return self.processes.maximum(self._loader.now_ms())
 
     @property
     def progress(self) -> str:
@@ -140,7 +140,7 @@ class ModelHost:
         if self._is_replaying:
             return "trying the new version on recent rows"
         is_slow = self._loader.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
-        if is_slow and self.state == "loading" and self._processes.count:
+        if is_slow and self.state == "loading" and self.processes.count:
             return f"still loading the model: that may take {LOAD_S:g} s, or the load_timeout in its model.toml"
         return self._code.progress(*self.key)
 
@@ -203,7 +203,7 @@ class ModelHost:
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
             if runner.alive:
                 try:
-                    await self._processes.settle(runner, self.signature)
+                    await self.processes.settle(runner, self.signature)
                 except BaseException:
                     await self._reap(runner, crashed=not runner.alive)
                     raise
@@ -216,22 +216,20 @@ class ModelHost:
         """Store the signature with a task's batching decision, and return whether its outputs are
         valid. If another worker decided differently first, `runner` switches to that signature, and
         the task must run again."""
-        if self._signature_file is None:
-            raise AssertionError(f"{self.assignment.model} settles a signature before it is ready")
         if self.signature is None or not self.signature.batching.is_decided:  # else a concurrent task was faster
             self.signature = await self._signature_file.write(signature)
         stored, found = self.signature.batching, signature.batching
         agreed = (stored.is_decided, stored.is_batched) == (found.is_decided, found.is_batched)
         agreed = agreed and self.signature.outputs == signature.outputs
-        self._processes.signatures[runner] = self._signature_file.with_digest(signature)
-        await self._processes.settle(runner, self.signature)
+        self.processes.signatures[runner] = self._signature_file.with_digest(signature)
+        await self.processes.settle(runner, self.signature)
         return agreed
 
     async def renew(self, dead: Runner) -> Runner:
         """Replace a task's dead process. If this raises NotReady or ModelFailed, there is no
         process to release."""
         await dead.close()
-        self._processes.forget(dead)
+        self.processes.forget(dead)
         self.restarts.forget(dead)
         self._loader.restarts[self.key[0]] += not self.restarts.is_replacing
         try:
@@ -249,7 +247,7 @@ class ModelHost:
             if runner.alive and self._loader.now_ms() >= self._memory_at_ms + MEASURE_MS:
                 self._measure(runner)
         if runner.alive and self.state == "ready":
-            self._processes.idle.append(runner)
+            self.processes.idle.append(runner)
         else:
             await self._reap(runner, crashed=not runner.alive and not done)
 
@@ -262,13 +260,6 @@ class ModelHost:
         await self._tasks.shielded(self._release_all())
         return True
 
-    def last_request_ms(self) -> int:
-        """When the model last received an online request; 0: never."""
-        return self._processes.last_request_ms()
-
-    def memory_bytes(self) -> int:
-        return sum(runner.memory_bytes for runner in self._processes.signatures)
-
     def preload(self) -> None:
         """If the model is asleep, load it in the background, as far as loads.py allows."""
         if self.state == "asleep":
@@ -280,9 +271,9 @@ class ModelHost:
 
     async def end_idle_process(self) -> bool:
         """End an idle process, unless it is the only one. Returns whether one was ended."""
-        if self._processes.count < 2 or not self._processes.idle or self.restarts.is_replacing:
+        if self.processes.count < 2 or not self.processes.idle or self.restarts.is_replacing:
             return False
-        runner = self._processes.pop_least_needed()
+        runner = self.processes.pop_least_needed()
         await self._tasks.shielded(self._reap(runner, crashed=False))
         return True
 
@@ -319,7 +310,7 @@ class ModelHost:
     async def _supervise(self) -> None:
         model = self.assignment.model
         try:
-            self._signature_file = await self._register()
+            await self._register()
             async with self._loader.signature_reads:
                 self.signature = await self._signature_file.read()
             if self._must_set_up():
@@ -351,7 +342,7 @@ class ModelHost:
         has_failed = self.key in self._loader.failures
         return self.signature is None or self._must_test_load or has_failed or self.assignment.needs.gpu
 
-    async def _register(self) -> StoredSignature:
+    async def _register(self) -> None:
         """Install the model's packages, and make it known to the cache and the loader."""
         of_kind, files = kind(self.assignment.runtime), await self._files_of(self.assignment)
         if (on_gpu := self.assignment.needs.gpu) and (refusal := why_not_on_gpu(of_kind.name)):
@@ -364,19 +355,18 @@ class ModelHost:
             self._code.environment(self.assignment, files, self._load_allowed)
         )
         self.has_one_process = of_kind.one_process or on_gpu
-        self._processes.set_up(of_kind, environment, network)
+        self.processes.set_up(of_kind, environment, network)
         content = f"{of_kind.name} {digest(files)}"
         if environment:  # the wheels are installed in it already
             files = [file for file in files if not is_wheel(file.path)]
-        self._processes.choose_layout(of_kind, files)
+        self.processes.choose_layout(of_kind, files)
         self._exit_stack.callback(self._files.hold(files))
-        spare = self._processes.spare if self._has_spares else None
+        spare = self.processes.spare if self._has_spares else None
         await self._loader.register(self.key, self, Content(content, self._files.size, spare, on_gpu))
-        return StoredSignature(self._store, *self.key, files)
+        self._signature_file = StoredSignature(self._store, *self.key, files)
 
     async def _set_up(self) -> None:
         """Load a version that no worker has loaded yet, and store its signature if it has none."""
-        assert self._signature_file is not None
         if not self._load_allowed.is_set():  # another worker goes first
             await self._files.prefetch()
             await self._load_allowed.wait()
@@ -392,7 +382,7 @@ class ModelHost:
         try:
             if self.assignment.awaits_example and self.signature is None:
                 async with self._private_process() as runner:
-                    await self.example.run(runner, self._processes.signatures.get(runner))
+                    await self.example.run(runner, self.processes.signatures.get(runner))
                     await self._store_signature(runner)  # which is from before the rows
             if replay is not None and replay.has_rows:
                 await self._run_replay(replay)
@@ -406,8 +396,7 @@ class ModelHost:
         self._on_loaded()
 
     async def _store_signature(self, runner: Runner) -> None:
-        assert self._signature_file is not None
-        if self.signature is None and (derived := self._processes.signatures.get(runner)) is not None:
+        if self.signature is None and (derived := self.processes.signatures.get(runner)) is not None:
             self.signature = await self._signature_file.write(derived)
 
     @asynccontextmanager
@@ -502,10 +491,10 @@ class ModelHost:
         self._load_began_ms = self._loader.now_ms()
         runner = await self._load()
         self._load_ms = self._loader.now_ms() - self._load_began_ms
-        self._processes.idle.append(runner)
+        self.processes.idle.append(runner)
         self._measure(runner)
         self._loader.memory.check_limit(self.key)
-        self._loader.record_load(self.key, self._processes.load_ms)
+        self._loader.record_load(self.key, self.processes.load_ms)
         return runner
 
     def _measure(self, runner: Runner) -> None:
@@ -547,27 +536,26 @@ class ModelHost:
 
     async def _release_all(self) -> None:
         """End the idle processes, and give back memory and files."""
-        idle, self._processes.idle = self._processes.idle, []
+        idle, self.processes.idle = self.processes.idle, []
         for runner in idle:
             await self._reap(runner, crashed=False)
         self._loader.release(self.key, self)
         self._files.release()
 
     async def _load(self, *, is_private: bool = False, replaces: Runner | None = None) -> Runner:
-        assert self._signature_file is not None
         folder = self._local_path(self._files.folder)
         async with self._loader.gpu_for_load(self.key) as gpu:
-            load = partial(self._processes.load, folder, self.signature, self._signature_file, gpu)
+            load = partial(self.processes.load, folder, self.signature, self._signature_file, gpu)
             runner = await self.restarts.load(
                 partial(load, is_private=is_private, replaces=replaces), may_fall_back=replaces is None
             )
-        if self._processes.device is not None:
-            self.device = self._loader.memory.record_gpu_use(self.key, self._processes.device)
+        if self.processes.device is not None:
+            self.device = self._loader.memory.record_gpu_use(self.key, self.processes.device)
         return runner
 
     async def _refresh_signature(self) -> None:
         """Check whether another worker has decided on batching meanwhile. Raises NotReady."""
-        if self._signature_file is None or self.signature is None or self.signature.batching.is_decided:
+        if self.signature is None or self.signature.batching.is_decided:
             return
         try:
             self.signature = await self._signature_file.read(REFRESH_S) or self.signature
@@ -580,19 +568,19 @@ class ModelHost:
         """A process may die of an online request, which no task would notice."""
         if had_requests:
             self._crashes = 0
-        if runner in self._processes.idle:
-            self._processes.idle.remove(runner)
+        if runner in self.processes.idle:
+            self.processes.idle.remove(runner)
             self._tasks.reapers.begin(self._reap(runner, crashed=True), "end processes")
 
     def _on_process_lost(self) -> None:
         """A process has exited, or failed to start."""
-        if self._processes.count == 0 and self.state == "ready":
+        if self.processes.count == 0 and self.state == "ready":
             self._begin_backoff("died")  # its memory stays reserved for the replacement
         elif self.state == "ready":
             self._loader.release_process(self.key)
 
     async def _reap(self, runner: Runner, *, crashed: bool) -> None:
-        self._processes.forget(runner)
+        self.processes.forget(runner)
         self.restarts.forget(runner)
         if crashed:
             self._crashes += 1

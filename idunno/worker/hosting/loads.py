@@ -10,7 +10,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.errors import NotReady
 from idunno.base.tasks import begin, end, is_set_within
@@ -20,6 +20,9 @@ from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
 from idunno.worker.storage.quick_loads import QuickLoads
 
+if TYPE_CHECKING:
+    from idunno.worker.hosting.host import ModelHost
+
 ROOM_S: Final = 30.0
 """Timeout for getting memory: three times as long as a model with tasks may stay loaded."""
 QUIET_MS: Final = 1_000
@@ -28,22 +31,6 @@ READS_MAX: Final = 32
 """A worker that starts may have thousands of models, and a connection takes only 1,024 calls."""
 FREE_AGE_MAX_MS: Final = 1_000
 """Maximum age of the free memory that a poll reports: a busy worker polls 100 times a second."""
-
-
-class Unloadable(Protocol):
-    def memory_bytes(self) -> int: ...
-
-    async def sleep(self) -> bool:
-        """End all processes of the model. No task needs them. Returns False if it is not loaded."""
-        ...
-
-    async def end_idle_process(self) -> bool:
-        """End an idle process. Returns False if there is none."""
-        ...
-
-    def last_request_ms(self) -> int:
-        """When the model last received an online request; 0: never."""
-        ...
 
 
 class Content(NamedTuple):
@@ -80,7 +67,7 @@ class ModelLoader:
         self.failures: dict[Key, SetupFailure] = {}  # each stays until its version has loaded
         self._proved_spares: set[Spare] = set()
         self._free_at_ms, self._free = -FREE_AGE_MAX_MS, 0  # the last result of `available` for a poll
-        self._hosts: dict[Key, Unloadable] = {}
+        self._hosts: dict[Key, ModelHost] = {}
         self._last_task_ms = -QUIET_MS  # when a task last began or stopped using a model
         self._shrink_task: asyncio.Task[None] | None = None
         self._load_lock = asyncio.Lock()  # held by the model that is loaded next
@@ -92,7 +79,7 @@ class ModelLoader:
     def now_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1000)
 
-    async def register(self, key: Key, host: Unloadable, content: Content) -> None:
+    async def register(self, key: Key, host: ModelHost, content: Content) -> None:
         """The worker may load the model from now on."""
         while key in self._hosts:  # it was reassigned, and its old processes are still exiting
             await self.wait_for_change()
@@ -130,10 +117,10 @@ class ModelLoader:
         """The usage of each model that has a process, or has lost one."""
         sizes = Counter[str]()
         for key in self.memory.resident:
-            sizes[key[0]] += self._hosts[key].memory_bytes()
+            sizes[key[0]] += self._hosts[key].processes.memory_bytes()
         return {model: ModelUsage(sizes[model], self.restarts[model]) for model in (*sizes, *self.restarts)}
 
-    def unregister(self, key: Key, host: Unloadable) -> None:
+    def unregister(self, key: Key, host: ModelHost) -> None:
         """The worker does not hold the model any more, and its processes have ended."""
         if self._hosts.get(key) is host:
             del self._hosts[key], self._contents[key]
@@ -168,7 +155,7 @@ class ModelLoader:
         self.memory.release_processes(key, 1)
         self.notify()
 
-    def release(self, key: Key, host: Unloadable) -> None:
+    def release(self, key: Key, host: ModelHost) -> None:
         """The model has no process any more."""
         if self._hosts.get(key) is host:
             self.memory.release_processes(key, self.memory.models[key].processes)
@@ -220,7 +207,7 @@ class ModelLoader:
         """Online requests bypass the agent, so their times are collected only when needed. `model`:
         only for its versions."""
         for key in self.memory.versions.get(model, ()) if model else self.memory.resident:
-            if at_ms := self._hosts[key].last_request_ms():
+            if at_ms := self._hosts[key].processes.last_request_ms():
                 self.memory.on_request_served(key, at_ms)
                 self.memory.on_asked(key, at_ms)
 

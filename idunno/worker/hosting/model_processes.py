@@ -78,6 +78,9 @@ class ModelProcesses:
         """When one of them last received an online request; 0: never."""
         return int(max((runner.last_request_s for runner in self.signatures), default=0.0) * 1000)
 
+    def memory_bytes(self) -> int:
+        return sum(runner.memory_bytes for runner in self.signatures)
+
     def pop_least_needed(self) -> Runner:
         """Take an idle process, the main one last."""
         runner = min(self.idle, key=lambda one: (one is self._main, one.last_request_s))

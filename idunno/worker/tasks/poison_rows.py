@@ -10,12 +10,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Final, Protocol
+from typing import Final
 
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
 from idunno.ipc.control import Run, TaskResult
+from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.runner import ModelDied, Runner
 
 PARTS: Final = 16
@@ -34,19 +35,10 @@ class PoisonRows(ModelFailed):
         self.queries, self.last = sorted(queries), last
 
 
-class Host(Protocol):
-    """The part of ModelHost (hosting/host.py) that provides processes."""
-
-    async def renew(self, dead: Runner) -> Runner:
-        """Replace a dead process. If this raises NotReady or ModelFailed, there is none to
-        release."""
-        ...
-
-
 class Processes:
     """The processes that work for one task, one after another."""
 
-    def __init__(self, host: Host, runner: Runner, clock: Callable[[], float], limit_s: float) -> None:
+    def __init__(self, host: ModelHost, runner: Runner, clock: Callable[[], float], limit_s: float) -> None:
         self.runner: Runner | None = runner
         self.limit_s = limit_s
         self._host, self._clock, self._began_s = host, clock, clock()
