@@ -75,11 +75,12 @@ def begin(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     return Tasks().begin(work, name)
 
 
-async def end(task: asyncio.Task[None] | None) -> None:
-    """Cancel the task, and wait until it has ended."""
-    if task is not None:
-        task.cancel()
-        await asyncio.wait([task])
+async def end(*tasks: asyncio.Task[Any] | None, timeout_s: float | None = None) -> None:
+    """Cancel the tasks, and wait until they have ended, or for `timeout_s`."""
+    if started := [task for task in tasks if task is not None]:
+        for task in started:
+            task.cancel()
+        await asyncio.wait(started, timeout=timeout_s)
 
 
 async def for_each(items: Collection[T], work: Callable[[T], Awaitable[None]], at_once: int) -> None:

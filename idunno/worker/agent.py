@@ -33,7 +33,7 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, StaleTerm
 from idunno.base.ids import NodeId, Term
-from idunno.base.tasks import Tasks, begin, is_set_within
+from idunno.base.tasks import Tasks, begin, end, is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.devices import Gpu
@@ -227,7 +227,7 @@ class Agent:
         await self.context.scratch.open()
         await self._quick_loads.open()
         self._unloader.start()
-        self._keeper.start()
+        self.background.begin(self._keeper.check_for_ever(), "keeper of models")
         self.background.begin(self._poll_for_ever(), "worker poll")
 
     async def stop(self, grace_s: float) -> None:
@@ -237,18 +237,17 @@ class Agent:
         if self._resume_timer is not None:
             self._resume_timer.cancel()
         await self.background.end()
-        await self._keeper.close()
         await self._unloader.close()
         await self._demand.close()
         works = [work.task for work in self._running.values() if work.task is not None]
         if works:
             await asyncio.wait(works, timeout=grace_s)
         left = [task for task in works if not task.done()]
-        await _cancel(left, timeout_s=STOP_S)
-        await _cancel([task for task in left if not task.done()])  # again: this kills their processes
+        await end(*left, timeout_s=STOP_S)
+        await end(*(task for task in left if not task.done()))  # again: this kills their processes
         if left:
             await self._return_tasks()
-        await _cancel([*self._reports.values()])
+        await end(*self._reports.values())
         if self._closing:
             await asyncio.wait(self._closing)
         for host in list(self._hosts.values()):
@@ -591,10 +590,3 @@ class Agent:
         if asyncio.get_running_loop().time() < self._leader_since_s + NEW_LEADER_S:
             seconds = min(seconds, 2 * PAUSE_MIN_S)
         await is_set_within(self._leader_changed, seconds)
-
-
-async def _cancel(tasks: list[asyncio.Task[None]], timeout_s: float | None = None) -> None:
-    for task in tasks:
-        task.cancel()
-    if tasks:
-        await asyncio.wait(tasks, timeout=timeout_s)

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from idunno.base.tasks import Tasks, is_set_within
+from idunno.base.tasks import is_set_within
 from idunno.scheduler.core.common.messages import Kept
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
@@ -28,21 +28,14 @@ class Keeper:
     def __init__(self, hosts: Mapping[Key, ModelHost], loads: ModelLoader) -> None:
         self._hosts, self._loader = hosts, loads
         self.kept: list[Kept] = []
-        self._tasks = Tasks()
         self._changed = asyncio.Event()
-
-    def start(self) -> None:
-        self._tasks.begin(self._check_for_ever(), "keeper of models")
-
-    async def close(self) -> None:
-        await self._tasks.end()
 
     def keep(self, kept: list[Kept]) -> None:
         if kept != self.kept:
             self.kept = kept
             self._changed.set()
 
-    async def _check_for_ever(self) -> None:
+    async def check_for_ever(self) -> None:
         while True:
             self._changed.clear()
             await self._check()

@@ -10,7 +10,7 @@ from collections.abc import Set
 from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
-from idunno.base.tasks import is_set_within
+from idunno.base.tasks import end, is_set_within
 from idunno.models.hosted.devices import Gpu
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.hosting.runner import Network, Runner, RunnerFactory
@@ -86,10 +86,8 @@ class WarmRunners:
 
     async def _end(self, spares: Set[Spare]) -> None:
         tasks = [self._waiting.pop(spare).runner for spare in sorted(spares)]
+        await end(*tasks)
         for task in tasks:
-            task.cancel()
-        for task in tasks:
-            await asyncio.wait([task])
             if not task.cancelled() and (runner := task.result()) is not None:
                 await runner.close()
 

@@ -25,10 +25,10 @@ from typing import Final
 
 import msgspec
 
+from idunno.base import tasks
 from idunno.base.disk import Buffer, Disk, File, opened
 from idunno.base.errors import Corrupt, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import BlockId, check_file_name
-from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.file_client import FileClient
 
@@ -97,7 +97,7 @@ class Cache:
         self._free_numbers: list[int] = []
         self._folder_count, self._input_numbers = 0, count()
         self._space_freed = asyncio.Event()  # set whenever there may be more room
-        self._cleanups = Tasks(lambda name, error: log.error("cache cleanup failed", exc_info=error))
+        self._cleanups = tasks.Tasks(lambda name, error: log.error("cache cleanup failed", exc_info=error))
         self._wanted = Counter[str]()
         self._sweep_timer: asyncio.TimerHandle | None = None
         self.bytes_used = 0
@@ -112,11 +112,7 @@ class Cache:
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
         await self._cleanups.end()
-        tasks = [entry.fetch for entry in self._entries.values() if entry.fetch is not None]
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+        await tasks.end(*(entry.fetch for entry in self._entries.values()))
 
     async def pin(self, parts: Sequence[Part]) -> Pin:
         """Put the files of `parts` together in one folder, and keep them until the pin is released.
