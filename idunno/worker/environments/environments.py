@@ -46,8 +46,7 @@ from idunno.worker.environments.wheel_lists import StoredLists, Wheel, can_insta
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.runner import Network
 from idunno.worker.storage import stored_files
-from idunno.worker.storage.signatures import STORE_S
-from idunno.worker.storage.stored_files import on_disk
+from idunno.worker.storage.stored_files import STORE_S, on_disk
 
 log = logging.getLogger("idunno.worker")
 

@@ -18,10 +18,9 @@ from idunno.base.errors import Conflict, DeadlineExceeded, DecodeError, NoQuorum
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models import signature as signatures
 from idunno.models.signature import Signature
-from idunno.sdfs.client.file_client import FileClient, appending_to, source_of
+from idunno.sdfs.client.file_client import FileClient
+from idunno.worker.storage import stored_files
 
-STORE_S: Final = 300.0
-"""To read or write a signature: long enough to wait out elections and restarts of nodes."""
 RETRY_S: Final = 1.0
 WRITES_MAX: Final = 5
 """A refused write has found another worker's signature. That vanishes before it is read only if the
@@ -36,7 +35,7 @@ class StoredSignature:
         self._files = digest(files)
         self._version = 0  # of the file in SDFS; 0: there is none
 
-    async def read(self, timeout_s: float = STORE_S) -> Signature | None:
+    async def read(self, timeout_s: float = stored_files.STORE_S) -> Signature | None:
         """What is stored now. Raises IdunnoError."""
         clock = asyncio.get_running_loop().time
         deadline_s = clock() + timeout_s
@@ -50,9 +49,8 @@ class StoredSignature:
             await asyncio.sleep(RETRY_S)
 
     async def _read(self, timeout_s: float) -> Signature | None:
-        content = bytearray()
         try:
-            self._version = (await self._store.get(self._name, appending_to(content), timeout_s=timeout_s)).version
+            content, self._version = await stored_files.read(self._store, self._name, timeout_s)
             found = signatures.decode(content)
         except NotFound:
             self._version = 0
@@ -72,21 +70,13 @@ class StoredSignature:
         content = signatures.encode(signature)
         for left in reversed(range(WRITES_MAX)):
             try:
-                done = await self._store.put(
-                    source_of(content),
-                    self._name,
-                    size=len(content),
-                    if_version=self._version,
-                    timeout_s=STORE_S,
-                    system=True,
-                )
+                self._version = await stored_files.write(self._store, self._name, content, if_version=self._version)
             except Conflict:
                 if (stored := await self.read()) is not None:
                     return stored
                 if not left:
                     raise
                 continue  # it was removed, or is another model's
-            self._version = done.version
             break
         return signature
 

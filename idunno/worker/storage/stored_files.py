@@ -17,8 +17,9 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE, megabytes
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_client import FileClient, appending_to, source_of
-from idunno.worker.storage.signatures import STORE_S
 
+STORE_S: Final = 300.0
+"""Timeout for a small file or an output: long enough to wait out elections and node restarts."""
 TRANSFER_S: Final = 3_600.0
 
 T = TypeVar("T")
@@ -32,10 +33,10 @@ async def on_disk(work: Callable[[], T]) -> T:
         raise DiskFailed(f"disk error on the worker: {reason(error)}") from error
 
 
-async def read(files: FileClient, name: str) -> tuple[bytes, int]:
+async def read(files: FileClient, name: str, timeout_s: float = STORE_S) -> tuple[bytes, int]:
     """The content and the version of a small file. Raises NotFound."""
     content = bytearray()
-    version = (await files.get(name, appending_to(content), timeout_s=STORE_S)).version
+    version = (await files.get(name, appending_to(content), timeout_s=timeout_s)).version
     return bytes(content), version
 
 

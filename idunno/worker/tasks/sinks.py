@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from idunno.base.disk import Buffer, opened
@@ -23,10 +21,8 @@ from idunno.sdfs.client.file_client import Uploaded, source_of
 from idunno.sdfs.client.upload import Source
 from idunno.worker.datasets.commit import commit_run
 from idunno.worker.datasets.run import Run
+from idunno.worker.storage.stored_files import STORE_S
 from idunno.worker.tasks.state import Report, TaskState
-
-STORE_S: Final = 300.0
-"""Timeout for storing an output: long enough to wait out elections and node restarts."""
 
 
 class StoredBlocks:
