@@ -26,7 +26,6 @@ from idunno.inputs.arrays import numpy_files
 from idunno.inputs.arrays.blocks import BlockReader
 from idunno.inputs.common import decompression
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
-from idunno.inputs.common.origins import WithOrigin
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Origin, Reader
 from idunno.inputs.common.values import as_read
@@ -135,10 +134,10 @@ def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec
         source = _Input(path, file, kind, signature, want, plan)
         reader = _open_reader(source)
         converted = _for_model(reader, source)
-        has_use = signature.nulls or signature.training is not None or signature.route or signature.validated
-        origin = (Origin(types=types) if types else _origin_of(reader)) if has_use else None
+        if signature.nulls or signature.training is not None or signature.route or signature.validated:
+            converted.origin = Origin(types=types) if types else _origin_of(reader)
         return Opened(
-            converted if origin is None else WithOrigin(converted, origin),
+            converted,
             converted if isinstance(converted, Typed) else None,
             reader.source if isinstance(reader, Typed) else reader,
         )

@@ -1,7 +1,7 @@
 # Reads an input as a job does: one reader plans, and others read the tasks with that plan.
 from __future__ import annotations
 
-from idunno.inputs.common.rows import Budget, Planned
+from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
 from idunno.inputs.tables.frames import Frame, concatenate
 from idunno.inputs.tensors.feeds import feeds
@@ -16,7 +16,7 @@ def planned(path, model, options=NO_OPTIONS, kind="csv"):
     """The row count, the plan and the note."""
     source = open_source(str(path), kind, rules="2", signature=model, options=options)
     try:
-        plan = source.plan() if isinstance(source, Planned) else plans.Plan()
+        plan = source.plan()
         return source.count(), plans.decode(plans.encode(plan)), source.note
     finally:
         source.close()

@@ -19,7 +19,7 @@ from idunno.formats.values import Values, as_list, concatenate, count_of, take, 
 from idunno.inputs.arrays.typed_columns import as_numbers, pandas_column, python_value
 from idunno.inputs.common import values as tensor_values
 from idunno.inputs.common.column_matching import ColumnSpec, match_columns
-from idunno.inputs.common.rows import HEAD_ROWS, Array, Bad, Budget, Chunk, Converted, NoRows, Origin
+from idunno.inputs.common.rows import HEAD_ROWS, Array, Bad, Budget, Chunk, Converted, NoRows, Origin, Reader
 from idunno.inputs.tables import schemas
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tables.objects import Objects
@@ -31,14 +31,12 @@ from idunno.models.plans import Plan
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, Signature, TensorSpec, takes_frame, takes_raw
 
 
-class BlockReader:
+class BlockReader(Reader):
     """A Reader of blocks (models/results.py). It converts all rows at once, so that no type
     depends on how they are batched. Raises InvalidArgument."""
 
     def __init__(self, content: bytes, signature: Signature, want: ColumnSpec) -> None:
         self._signature, self._want = signature, want
-        self._origin: Origin | None = None
-        self.note = ""
         try:
             values = concatenate(list(map(values_of, results.blocks(io.BytesIO(content)))))
             self._count = count_of(values)
@@ -65,11 +63,11 @@ class BlockReader:
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         ids, rows = range(first, min(last, self._count)), self._rows
         if not isinstance(rows, Converted):
-            return Chunk(ids, rows[first:last], origin=self._origin)
+            return Chunk(ids, rows[first:last], origin=self.origin)
         bad = {row - first: error for row, error in rows.bad.items() if row in ids}
         start = first - sum(row < first for row in rows.bad)
         arrays = {name: array[start : start + len(ids) - len(bad)] for name, array in rows.arrays.items()}
-        return Chunk(ids, Converted(arrays, bad), origin=self._origin)
+        return Chunk(ids, Converted(arrays, bad), origin=self.origin)
 
     def close(self) -> None:
         self._rows = []
@@ -131,7 +129,7 @@ class BlockReader:
     def _keep_types(self, columns: list[Values]) -> None:
         """Tell an estimator the precision of its columns, as a Parquet file does."""
         types = (results.type_name(one.dtype) if isinstance(one, np.ndarray) else "" for one in columns)
-        self._origin = Origin(types=tuple(types))
+        self.origin = Origin(types=tuple(types))
 
 
 @lru_cache(maxsize=16)

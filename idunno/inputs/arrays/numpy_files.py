@@ -17,7 +17,7 @@ import numpy as np
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import bare_name
 from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
-from idunno.inputs.common.rows import ROWS_MAX, Array, Budget, Chunk
+from idunno.inputs.common.rows import ROWS_MAX, Array, Budget, Chunk, Reader
 from idunno.inputs.common.shapes import fitted, is_one_row
 from idunno.inputs.tables.objects import Objects
 from idunno.models.columns import listed
@@ -35,11 +35,10 @@ _DAMAGE_ERRORS: Final = (
 """What numpy raises for files that are truncated or forged."""
 
 
-class Arrays:
+class Arrays(Reader):
     """Rows along the first axis of one array, or of one for each input."""
 
     def __init__(self, arrays: dict[str, Array], signature: Signature) -> None:
-        self.note = ""
         self._objects: Objects | None = None
         bases: list[object] = [array.base for array in arrays.values()]
         self._maps = [base for base in bases if isinstance(base, mmap.mmap)]
@@ -107,10 +106,11 @@ class Arrays:
             raise InvalidArgument("the array holds characters that do not exist: it is damaged")
         if self._objects is not None:
             (part,) = parts.values()
-            return Chunk(ids, [self._objects.to_row(record) for record in _records(part)])
+            return Chunk(ids, [self._objects.to_row(record) for record in _records(part)], origin=self.origin)
         if len(parts) == 1:
-            return Chunk(ids, next(iter(parts.values())))
-        return Chunk(ids, [dict(zip(parts, row, strict=True)) for row in zip(*parts.values(), strict=True)])
+            return Chunk(ids, next(iter(parts.values())), origin=self.origin)
+        rows = [dict(zip(parts, row, strict=True)) for row in zip(*parts.values(), strict=True)]
+        return Chunk(ids, rows, origin=self.origin)
 
     def close(self) -> None:
         self._arrays = {}

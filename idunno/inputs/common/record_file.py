@@ -13,7 +13,7 @@ from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.decompression import DAMAGE_ERRORS
-from idunno.inputs.common.rows import CELLS_AT_ONCE, MEMBER_BYTES_MAX, ROWS_MAX, Budget, Chunk
+from idunno.inputs.common.rows import CELLS_AT_ONCE, MEMBER_BYTES_MAX, ROWS_MAX, Budget, Chunk, Reader
 from idunno.models.plans import Index, Plan
 
 PART_BYTES: Final = 256 * 1024
@@ -26,10 +26,8 @@ HEAD_BYTES_MAX: Final = 2 * 1024 * 1024
 """Format detection reads less than this, or three records."""
 
 
-class RecordFile:
+class RecordFile(Reader):
     """Finds and counts the records of a file. Its subclasses know what a record is."""
-
-    note = ""
 
     def __init__(self, file: IO[bytes], first: int, index: Index | None = None) -> None:
         """`first`: the offset of the first record. `index`: from `plan` of the same input."""
@@ -65,9 +63,6 @@ class RecordFile:
         raise NotImplementedError
 
     def _chunk_of(self, ids: range, table: Any) -> Chunk:
-        raise NotImplementedError
-
-    def read(self, first: int, last: int, budget: Budget) -> Chunk:
         raise NotImplementedError
 
     def read_arrow(self, first: int, last: int, budget: Budget) -> Chunk:

@@ -7,9 +7,10 @@
 # Rule 3: an error in the whole input is one InvalidArgument. An invalid row becomes a Bad.
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Final, TypeAlias
 
 import numpy.typing as npt
 
@@ -136,31 +137,61 @@ class Budget:
             )
 
 
-class Reader(Protocol):
-    """An open input. `note` is a warning for the user about how it is read."""
+class Reader(ABC):
+    """An open input."""
 
-    @property
-    def note(self) -> str: ...
+    note = ""  # a warning for the user about how it is read
+    origin: Origin | None = None  # for its chunks, if it is the outermost reader of a table
 
+    @abstractmethod
     def count(self) -> int:
         """The number of rows. Raises InvalidArgument if the content does not match its format."""
-        ...
 
+    @abstractmethod
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         """The rows [first, last), or fewer if they are too large together, but at least one."""
-        ...
 
-    def close(self) -> None: ...
+    def read_arrow(self, first: int, last: int, budget: Budget) -> Chunk:
+        """As `read`, but it may give ArrowRows, which is faster."""
+        return self.read(first, last, budget)
+
+    def plan(self) -> Plan:
+        """What lets another reader open the same input faster."""
+        return Plan()
+
+    def close(self) -> None:  # noqa: B027 - some readers hold nothing
+        """Release its files and memory."""
 
 
-@runtime_checkable
-class Planned(Protocol):
-    """A Reader that opens faster with what another one has found in the same input."""
+class Layer(Reader):
+    """A reader that changes the chunks of another one."""
 
-    def plan(self) -> Plan: ...
+    def __init__(self, source: Reader) -> None:
+        self.source, self.note = source, source.note
+
+    def count(self) -> int:
+        return self.source.count()
+
+    def plan(self) -> Plan:
+        return self.source.plan()
+
+    def close(self) -> None:
+        self.source.close()
 
 
-def read_fast(source: Reader, first: int, last: int, budget: Budget) -> Chunk:
-    """As `read`. A reader with a method `read_arrow` may give ArrowRows."""
-    read: Callable[[int, int, Budget], Chunk] = getattr(source, "read_arrow", source.read)
-    return read(first, last, budget)
+class RowList(Reader):
+    """Rows that are all in memory. `kept`: as in Chunk. `is_table`: they are those of a Table."""
+
+    def __init__(self, rows: list[Any], kept: Any = None, *, is_table: bool = False) -> None:
+        self._rows, self._kept, self._is_table = rows, kept, is_table
+
+    def count(self) -> int:
+        return len(self._rows)
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        rows = self._rows[first:last]
+        kept = None if self._kept is None else self._kept.slice(first, len(rows))
+        return Chunk(range(first, first + len(rows)), Table(rows) if self._is_table else rows, kept, self.origin)
+
+    def close(self) -> None:
+        self._rows = []

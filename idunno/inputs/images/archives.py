@@ -18,7 +18,7 @@ from typing import IO, Final, cast
 from idunno.base.errors import InvalidArgument
 from idunno.formats.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
 from idunno.formats.members import IMAGES, Media, choose, from_tar, from_zip, is_table, is_user_file, valid
-from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, RowId
+from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Reader, RowId
 
 MEMBERS_MAX: Final = 1_000_000
 """The limit of an archive's members. Their index takes about 150 MB in the model process."""
@@ -31,10 +31,8 @@ _UTF8: Final = 0x800  # the flag of a zip member whose name is UTF-8
 _METHODS: Final = {9: "deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "XZ"}
 
 
-class OneImage:
+class OneImage(Reader):
     """kind "image": one file, one row."""
-
-    note = ""
 
     def __init__(self, path: str, *, media: Media = IMAGES) -> None:
         self._path, self._bytes_max = path, media.bytes_max
@@ -48,9 +46,6 @@ class OneImage:
         if len(content) > self._bytes_max:
             return Chunk([0], [Bad(f"has more than {self._bytes_max} bytes")])
         return Chunk([0], [EncodedImage(content)])
-
-    def close(self) -> None:
-        return
 
 
 class _BoundedReader:
@@ -124,10 +119,8 @@ def _why_unreadable(member: zipfile.ZipInfo) -> str:
     return ""
 
 
-class ZipArchive:
+class ZipArchive(Reader):
     """kind "zip": members stored or deflated. `note` names the skipped files."""
-
-    note = ""
 
     def __init__(self, path: str, *, filtered: bool = False, media: Media = IMAGES) -> None:
         self._bytes_max = media.bytes_max
@@ -183,13 +176,11 @@ class _TarMember:
     size: int
 
 
-class TarArchive:
+class TarArchive(Reader):
     """kind "tar": plain or gzip. `note` names the skipped files.
 
     A .tar.gz is decompressed while it is read. Seeking backwards restarts from its beginning.
     """
-
-    note = ""
 
     def __init__(self, path: str, *, filtered: bool = False, media: Media = IMAGES) -> None:
         self._bytes_max = media.bytes_max

@@ -14,16 +14,14 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import MEMBER_BYTES_MAX, ROWS_MAX, Array, Bad, Budget, Chunk
+from idunno.inputs.common.rows import MEMBER_BYTES_MAX, ROWS_MAX, Array, Bad, Budget, Chunk, Reader
 
 INDEX_EVERY: Final = 1024
 """The interval of records whose offsets are kept: 8 MB for ROWS_MAX."""
 
 
-class Npy:
+class Npy(Reader):
     """kind "npy": rows are on the first axis. Memory mapped, so a task reads only its part."""
-
-    note = ""
 
     def __init__(self, path: str) -> None:
         try:
@@ -50,13 +48,11 @@ class Npy:
         del self._array
 
 
-class Records:
+class Records(Reader):
     """A text file of records, with an index of where every INDEX_EVERY-th one begins.
 
     The index reaches as far as the file was read.
     """
-
-    note = ""
 
     def __init__(self, path: str) -> None:
         self._file = open(path, "rb")  # noqa: SIM115 - closed by close()

@@ -22,6 +22,7 @@ from idunno.inputs.common.rows import (
     Budget,
     Chunk,
     NoRows,
+    Reader,
     sample_indices,
 )
 from idunno.inputs.tables.objects import Objects
@@ -34,7 +35,7 @@ WRONG_PYARROW: Final = (
 )
 
 
-class Columnar:
+class Columnar(Reader):
     """A columnar file, read by row group or record batch."""
 
     def __init__(self, file: IO[bytes], signature: Signature, want: ColumnSpec) -> None:

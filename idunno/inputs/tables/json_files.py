@@ -13,7 +13,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import read_all
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, NoRows
+from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, NoRows, RowList
 from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.objects import Objects, rows
 from idunno.models.plans import Index
@@ -98,10 +98,8 @@ def _value(line: bytes) -> Any:
             return Bad(f"is not valid JSON: {error}")
 
 
-class JsonDocument:
+class JsonDocument(RowList):
     """A file that is one value, or several over many lines."""
-
-    note = ""
 
     def __init__(self, file: IO[bytes], signature: Signature, want: ColumnSpec) -> None:
         content = read_all(file, "JSON document", "save it with one row a line, as .jsonl")
@@ -113,20 +111,8 @@ class JsonDocument:
             found = [_with_constants(value, want) for value in found]
         objects = Objects(found[:HEAD_ROWS], signature, want)
         self.note, self.used = objects.note, objects.keys
-        self._rows = [objects.to_row(value) for value in found]
-        self._kept = objects.keep(found)
+        super().__init__([objects.to_row(value) for value in found], objects.keep(found))
         file.close()
-
-    def count(self) -> int:
-        return len(self._rows)
-
-    def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        values = self._rows[first:last]
-        kept = None if self._kept is None else self._kept.slice(first, len(values))
-        return Chunk(range(first, first + len(values)), values, kept)
-
-    def close(self) -> None:
-        self._rows = []
 
 
 def _values(content: bytes) -> list[Any]:

@@ -12,7 +12,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import Notation, is_number
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Table
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, RowList
 from idunno.inputs.tables.kept import kept_columns, of_values
 from idunno.inputs.tables.layout import Layout, Record, detect_layout, is_blank
 from idunno.inputs.tables.sheet_formats import shown_with_zeros
@@ -22,7 +22,7 @@ CELLS_MAX: Final = 20_000_000
 """The limit of cells in a sheet, empty ones included: about 1 GB as Python values."""
 
 
-class Sheet:
+class Sheet(RowList):
     """The only sheet of a workbook that the model can use. `want_of` gets its first records."""
 
     def __init__(self, file: IO[bytes], want_of: Callable[[Sequence[Record]], ColumnSpec]) -> None:
@@ -43,20 +43,9 @@ class Sheet:
             if layout.notation != Notation():
                 cells = [cell if want.is_text(i) else _in_plain_notation(cell, layout) for i, cell in enumerate(cells)]
             rows.append([_as_shown(cell) if text else cell for cell, text in zip(cells, text_mask, strict=True)])
-        self._rows = rows
         kept = kept_columns(layout.header, want).items()
-        self._kept = of_values({name: _kept_cells(records, index) for name, index in kept}) if kept else None
-
-    def count(self) -> int:
-        return len(self._rows)
-
-    def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        rows = self._rows[first:last]
-        kept = None if self._kept is None else self._kept.slice(first, len(rows))
-        return Chunk(range(first, first + len(rows)), Table(rows), kept)
-
-    def close(self) -> None:
-        self._rows = []
+        kept_table = of_values({name: _kept_cells(records, index) for name, index in kept}) if kept else None
+        super().__init__(rows, kept_table, is_table=True)
 
 
 @dataclass(frozen=True, slots=True)

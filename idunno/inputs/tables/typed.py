@@ -22,10 +22,10 @@ from idunno.inputs.common.rows import (
     Chunk,
     Converted,
     EncodedImage,
-    Planned,
+    Layer,
     Reader,
+    RowList,
     Table,
-    read_fast,
 )
 from idunno.inputs.tables import schemas
 from idunno.inputs.tables.frames import Frame
@@ -49,7 +49,7 @@ class _Cells(NamedTuple):
     arrow: ArrowRows | None = None
 
 
-class Typed:
+class Typed(Layer):
     """`names`: of the cells in the rows of `source`, if it is a text file or a sheet."""
 
     def __init__(
@@ -60,20 +60,14 @@ class Typed:
         schema: tuple[Column, ...] | None = None,
         names: Sequence[str] = (),
     ) -> None:
-        self.source, self._signature, self._reading, self._schema = source, signature, reading, schema
+        super().__init__(source)
+        self._signature, self._reading, self._schema = signature, reading, schema
         self._names, self._want = names, column_spec(signature)
         self._declared = {column.name: column for column in signature.schema}
         self._whole: tuple[Chunk, _Cells] | None = None  # a small input is read only once
-        self.note = source.note
-
-    def count(self) -> int:
-        return self.source.count()
 
     def plan(self) -> Plan:
-        return replace(self.source.plan() if isinstance(self.source, Planned) else Plan(), schema=self._settle())
-
-    def close(self) -> None:
-        self.source.close()
+        return replace(self.source.plan(), schema=self._settle())
 
     def adopt(self, schema: tuple[Column, ...]) -> None:
         """Read with a schema that the cells are known to fit."""
@@ -92,7 +86,7 @@ class Typed:
     def _scan(self, rows: range) -> Iterator[_Cells]:
         first, count = rows.start, self.count()
         while first < rows.stop:
-            chunk = read_fast(self.source, first, min(rows.stop, first + SCAN_ROWS), Budget())
+            chunk = self.source.read_arrow(first, min(rows.stop, first + SCAN_ROWS), Budget())
             if not chunk.ids:
                 raise InvalidArgument(f"the input ends before row {first}")
             cells = self._cells(chunk)
@@ -130,7 +124,7 @@ class Typed:
         if self._whole is not None and (first, last) == (0, self.count()):
             chunk, cells = self._whole
         else:
-            chunk = read_fast(self.source, first, last, budget) if is_frame else self.source.read(first, last, budget)
+            chunk = self.source.read_arrow(first, last, budget) if is_frame else self.source.read(first, last, budget)
             cells = self._cells(chunk)
         good = [index for index in range(len(chunk.ids)) if index not in cells.bad] if cells.bad else range(cells.rows)
         errors: dict[int, str] = {}  # by position among the good rows
@@ -138,13 +132,13 @@ class Typed:
             frame = Frame(self._arrays(cells, schema, errors), cells.rows)
             frame = frame[[at for at in range(cells.rows) if at not in errors]] if errors else frame
             bad = cells.bad | {good[at]: Bad(error) for at, error in errors.items()}
-            return Chunk(chunk.ids, Converted({self._signature.inputs[0].name: frame}, bad), chunk.kept)
+            return Chunk(chunk.ids, Converted({self._signature.inputs[0].name: frame}, bad), chunk.kept, self.origin)
         columns = [schemas.values_of(_listed(cells, column.name), column, self._reading, errors) for column in schema]
         by_row = zip(*columns, strict=True)
         names = [column.name for column in schema]
         rows = [dict(zip(names, row, strict=True)) if self._names else list(row) for row in by_row]
         found = cells.bad | {index: Bad(errors[at]) if at in errors else rows[at] for at, index in enumerate(good)}
-        return Chunk(chunk.ids, [found[index] for index in range(len(chunk.ids))], chunk.kept)
+        return Chunk(chunk.ids, [found[index] for index in range(len(chunk.ids))], chunk.kept, self.origin)
 
     def _arrays(self, cells: _Cells, schema: Sequence[Column], errors: dict[int, str]) -> dict[Name, Any]:
         found = {} if cells.arrow is None else self._arrow_arrays(cells, cells.arrow, schema, errors)
@@ -238,24 +232,8 @@ def _indices(names: tuple[str, ...], want: ColumnSpec) -> tuple[int, ...] | Bad:
         return Bad(str(error).removeprefix("the input "))
 
 
-class _InMemory:
-    note = ""
-
-    def __init__(self, rows: Sequence[object]) -> None:
-        self._rows = rows
-
-    def count(self) -> int:
-        return len(self._rows)
-
-    def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        return Chunk(range(first, last), self._rows[first:last])
-
-    def close(self) -> None:
-        pass
-
-
 def frame_of(rows: Sequence[object], signature: Signature) -> Converted:
     """JSON values that are a whole input, for a model that takes a DataFrame."""
-    converted = Typed(_InMemory(rows), signature, Reading()).read(0, len(rows), Budget()).rows
+    converted = Typed(RowList(list(rows)), signature, Reading()).read(0, len(rows), Budget()).rows
     assert isinstance(converted, Converted)
     return converted

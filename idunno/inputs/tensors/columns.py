@@ -12,30 +12,26 @@ from typing import Any
 import numpy as np
 
 from idunno.inputs.common import values
-from idunno.inputs.common.rows import Array, ArrowRows, Budget, Chunk, Converted, Planned, Reader, read_fast
+from idunno.inputs.common.rows import Array, ArrowRows, Budget, Chunk, Converted, Layer, Reader
 from idunno.inputs.tensors.feeds import cell_slices, flat_shape
-from idunno.models.plans import Plan
 from idunno.models.signature import TEXT, Signature, TensorSpec
 
 
-class Tensors:
+class Tensors(Layer):
     """A Reader for a model of numbers and strings."""
 
     def __init__(self, source: Reader, signature: Signature) -> None:
-        self._source, self._signature = source, signature
-        self.note, self.count, self.close = source.note, source.count, source.close
-
-    def plan(self) -> Plan:
-        return self._source.plan() if isinstance(self._source, Planned) else Plan()
+        super().__init__(source)
+        self._signature = signature
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        chunk = read_fast(self._source, first, last, budget)
-        if not isinstance(chunk.rows, ArrowRows):
-            return chunk
-        arrays = input_arrays(chunk.rows.table.columns, self._signature, self._convert)
-        if arrays is None:
-            return self._source.read(first, first + len(chunk.ids), budget)
-        return Chunk(chunk.ids, Converted(arrays, {}, chunk.rows.all_text), chunk.kept)
+        chunk = self.source.read_arrow(first, last, budget)
+        if isinstance(chunk.rows, ArrowRows):
+            arrays = input_arrays(chunk.rows.table.columns, self._signature, self._convert)
+            if arrays is not None:
+                return Chunk(chunk.ids, Converted(arrays, {}, chunk.rows.all_text), chunk.kept, self.origin)
+            chunk = self.source.read(first, first + len(chunk.ids), budget)
+        return Chunk(chunk.ids, chunk.rows, chunk.kept, self.origin)
 
     def _convert(self, column: Any, spec: TensorSpec) -> Array | None:
         return _strings(column, None if self._signature.nulls else "") if spec.type == TEXT else _numbers(column, spec)

@@ -12,7 +12,7 @@ from idunno.base.text import document_text
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, NoRows
+from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, NoRows, Reader
 from idunno.inputs.common.values import as_read
 from idunno.inputs.formats import Opened, open_by_content
 from idunno.inputs.tables.columnar import Columnar
@@ -25,10 +25,8 @@ from idunno.models.plans import Plan
 from idunno.models.signature import Column, Signature, takes_raw
 
 
-class FileGroup:
+class FileGroup(Reader):
     """A Reader with a row for each file."""
-
-    note = ""
 
     def __init__(self, path: str, files: Sequence[tuple[str, int]], *, as_text: bool = False) -> None:
         self._file = open(path, "rb")  # noqa: SIM115 - closed by close()
@@ -85,7 +83,7 @@ def check_columns(own: Collection[object], fixed: Collection[object], *, may_lac
         )
 
 
-class SplitReader:
+class SplitReader(Reader):
     """A Reader of the piece's rows. It counts them from 0, and their ids are those in the file."""
 
     def __init__(self, path: str, piece: Piece, signature: Signature, options: Options) -> None:

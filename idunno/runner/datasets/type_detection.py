@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.arrow_types import common_type
-from idunno.inputs.common.rows import HEAD_ROWS, Budget, read_fast
+from idunno.inputs.common.rows import HEAD_ROWS, Budget
 from idunno.inputs.tables.arrow_columns import NativeEvidence
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.schemas import Evidence
@@ -37,7 +37,7 @@ def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple
     for reader in filter(SplitReader.count, readers):
         with suppress(InvalidArgument):  # the file's own task reports it
             if not footers and (
-                head := read_fast(reader.opened.base, 0, min(reader.count(), HEAD_ROWS), Budget()).kept
+                head := reader.opened.base.read_arrow(0, min(reader.count(), HEAD_ROWS), Budget()).kept
             ):
                 kept.append(head.schema)
             if reader.opened.typed is not None:

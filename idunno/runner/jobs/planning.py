@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, Budget, Chunk, Planned, Reader
+from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, Budget, Chunk, Reader
 from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, RowCount, Survey, Surveyed
@@ -42,7 +42,7 @@ def survey(model: BatchedModel, request: Survey, sources: Sources, in_thread: In
     if reads_all or not request.rules or options.decode(request.options).api or not has_index(request.path, EDGE_BYTES):
         return Surveyed()
     source = sources.open(request, signature, rules_of(signature), Plan())
-    index = in_thread(source.plan).index if isinstance(source, Planned) else None
+    index = in_thread(source.plan).index
     if index is None:
         return Surveyed()
     ranges: set[tuple[int, int]] = set()
@@ -83,7 +83,7 @@ def plan_source(
     count: int = in_thread(source.count)
     if not rules or not count:  # the first release's readers give other rows
         return RowCount(count, rules)
-    plan: Plan = in_thread(source.plan) if isinstance(source, Planned) else Plan()
+    plan: Plan = in_thread(source.plan)
 
     def read(spans: Sequence[range]) -> list[Chunk]:
         chunks: list[Chunk] = in_thread(lambda: [one for rows in spans for one in read_chunks(source, rows, Budget())])

@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Budget, Chunk, Reader
+from idunno.inputs.common.rows import Budget, Chunk, Layer, Reader
 from idunno.inputs.formats import open_source
 from idunno.ipc.control import SOURCES_MAX, Count, Run, Skipped, Survey
 from idunno.models import options
@@ -63,15 +63,15 @@ def row_width(plan: Plan, signature: Signature) -> int:
     return len(plan.schema) if plan.schema else sum(row_size(spec) or 1 for spec in signature.inputs)
 
 
-class Skipping:
+class Skipping(Layer):
     """A Reader whose chunks name the rows that are not for this model."""
 
     def __init__(self, source: Reader, skipped: Skipped) -> None:
-        self._source, self._first = source, skipped.first
+        super().__init__(source)
+        self._first = skipped.first
         self._bits = np.unpackbits(np.frombuffer(skipped.bits, np.uint8))
-        self.note, self.count, self.close = source.note, source.count, source.close
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        chunk = self._source.read(first, last, budget)
+        chunk = self.source.read(first, last, budget)
         bits = self._bits[first - self._first :][: len(chunk.ids)]
         return replace(chunk, skipped=frozenset(np.flatnonzero(bits).tolist()))

@@ -60,7 +60,7 @@ def read(data: Any) -> Columns:
 
 
 def _of_file(path: str) -> Columns:
-    from idunno.inputs.common.rows import Bad, Budget, Converted, Table, read_fast
+    from idunno.inputs.common.rows import Bad, Budget, Converted, Table
     from idunno.inputs.formats import open_source
     from idunno.inputs.tables.kept import NoNames
 
@@ -76,7 +76,7 @@ def _of_file(path: str) -> Columns:
         if count > ROWS_MAX:
             raise InvalidArgument(f"the table has {count:,} labels, and may have {ROWS_MAX:,}: split it")
         while first < count:
-            chunk = read_fast(source, first, count, Budget())
+            chunk = source.read_arrow(first, count, Budget())
             rows = chunk.rows.rows if isinstance(chunk.rows, Table) else chunk.rows
             by_place = (
                 rows.bad.items() if isinstance(rows, Converted) else enumerate(rows) if type(rows) is list else ()
