@@ -145,8 +145,7 @@ class CoordinatorService:
         roster = self._coordinator.machine.roster
         if request.role == Role.NODE.value:
             raise InvalidArgument("a token for nodes has no user name: leave the name out")
-        if roster.machine_version < 7:
-            raise Conflict("a token for one name needs state machine version 7: run `idunno upgrade`")
+        roster.require_version(7, "a token for one name")
         if (user := roster.user(request.name)) is not None and not user.fingerprint:
             raise Conflict(why_taken(user))
 
@@ -161,13 +160,9 @@ class CoordinatorService:
 
         async def here(timeout_s: float) -> api.NewHttpKeyResponse:
             machine = self._coordinator.machine
-            if machine.roster.machine_version < SINCE[AddKey]:  # nodes of older releases would stop at the command
-                raise Conflict("the nodes of this cluster may be too old for keys: run `idunno upgrade`")
-            if method is api.LIMITED_KEY_NEW and machine.roster.machine_version < 7:
-                raise Conflict(
-                    "a key with limits or an expiry needs state machine version 7, since an older node would give it "
-                    "all rights of its user: upgrade all nodes, then run `idunno upgrade`"
-                )
+            machine.roster.require_version(SINCE[AddKey], "a key")
+            if method is api.LIMITED_KEY_NEW:  # an older node would give it all rights of its user
+                machine.roster.require_version(7, "a key with limits or an expiry")
             expires_ms = request.ttl_ms and self._now_ms() + request.ttl_ms
             existing = machine.roster.user(request.user)
             role = request.role or (existing.role if existing is not None else Role.USER.value)

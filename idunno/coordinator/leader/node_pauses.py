@@ -4,7 +4,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.errors import InvalidArgument
 from idunno.base.times import iso_time
 from idunno.coordinator.api import NODE_PAUSE, NODE_RESUME, NodePause, PauseNode, ResumeNode
 from idunno.coordinator.coordinator import Coordinator
@@ -47,9 +47,8 @@ class NodePauses:
         self, request: PauseNode | ResumeNode, actor: Actor, timeout_s: float, *, paused: bool, until_ms: int = 0
     ) -> NodePause:
         machine = await self._coordinator.read(timeout_s)
-        node, version = machine.roster.resolve(request.node), machine.roster.machine_version
-        if version < c.SINCE[c.PauseNode]:  # nodes of older releases would stop at the command
-            raise Conflict(f"the cluster's state machine version {version} has no pauses: run `idunno upgrade`")
+        node = machine.roster.resolve(request.node)
+        machine.roster.require_version(c.SINCE[c.PauseNode], "a pause")
         command = c.PauseNode(node.node, paused, until_ms)
         await self._coordinator.propose_here(command, actor=actor, request=request.request, timeout_s=timeout_s)
         return node_pause(machine.roster.node(node.node), self._coordinator.now_ms())

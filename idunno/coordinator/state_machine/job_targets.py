@@ -18,11 +18,7 @@ TYPED_STAGES_SINCE: Final = 8
 
 def check_upgraded(machine: MachineState) -> None:
     """Raises Conflict."""
-    if machine.roster.machine_version < PIPELINES_SINCE:
-        raise Conflict(
-            f"jobs of applications need state machine version {PIPELINES_SINCE}: upgrade all nodes, then run "
-            "`idunno upgrade`"
-        )
+    machine.roster.require_version(PIPELINES_SINCE, "a job of an application")
 
 
 def has_typed_stages(machine: MachineState) -> bool:

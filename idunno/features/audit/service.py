@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from idunno.base.errors import Conflict, IdunnoError
+from idunno.base.errors import IdunnoError
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.commands import SINCE
@@ -53,8 +53,7 @@ class AuditService:
 
     async def _list(self, call: Call[AuditQuery]) -> AuditPage:
         machine = await self._node.cluster.read(left_s(call))
-        if machine.roster.machine_version < (since := SINCE[RecordChange]):
-            raise Conflict(f"the audit log starts with state machine version {since}: run `idunno upgrade`")
+        machine.roster.require_version(SINCE[RecordChange], "the audit log")
         entries: list[AuditEntry] = []
         for searched, record in enumerate(search(machine, call.request, call.actor, await self._schedule_owners()), 1):
             if searched % ENTRIES_PER_TURN == 0:

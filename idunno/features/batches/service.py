@@ -255,8 +255,7 @@ class BatchService:
     async def _read(self, call: Call[Any]) -> ClusterStateMachine:
         """The leader of an earlier release would remove uploads after a day, as orphans."""
         machine = await self._node.cluster.read(left_s(call))
-        if machine.roster.machine_version < 6:
-            raise Conflict("files and batches need state machine version 6: `idunno upgrade` raises it")
+        machine.roster.require_version(6, "a file or a batch")
         return machine
 
     def _now_ms(self) -> int:

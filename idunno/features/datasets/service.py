@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.errors import InvalidArgument
 from idunno.base.times import age_ms
 from idunno.coordinator.state_machine.schema.commands import SINCE
 from idunno.coordinator.state_machine.schema.dataset_commands import SubmitDataset
@@ -44,10 +44,7 @@ class DatasetService:
             raise InvalidArgument("give either the columns to keep, or keep all")
         options.encode(options_of(spec))
         check_schema(spec.schema)
-        if (await self._coordinator.read(READ_S)).roster.machine_version < (since := SINCE[SubmitDataset]):
-            raise Conflict(
-                f"dataset jobs need state machine version {since}: upgrade all nodes, then run `idunno upgrade`"
-            )
+        (await self._coordinator.read(READ_S)).roster.require_version(SINCE[SubmitDataset], "a dataset job")
         await self._runs.stores.check(
             actor.name, spec.input.removesuffix("/"), spec.output, share_results=spec.share_results
         )

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, NotFound, PermissionDenied
+from idunno.base.errors import Corrupt, DecodeError, IdunnoError, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
@@ -118,8 +118,7 @@ class DriftService:
         request = call.request
         if request.profile:
             reference.decode(request.profile)  # every later report reads it
-        if (version := (await self._node.cluster.read(left_s(call))).roster.machine_version) < SINCE[SetReference]:
-            raise Conflict(f"state machine version {version} has no reference tables: run `idunno upgrade`")
+        (await self._node.cluster.read(left_s(call))).roster.require_version(SINCE[SetReference], "a reference table")
         command = SetReference(request.model, request.version, request.profile)
         await self._node.cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
         return Empty()

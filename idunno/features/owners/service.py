@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.base.errors import InvalidArgument, NotFound
 from idunno.coordinator.owners import transfer, transfer_files
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, family, owner_of
@@ -136,8 +136,7 @@ class OwnerService:
     async def _select(self, call: Call[ChangeOwner]) -> _Selection:
         kind, name = call.request.kind, call.request.name
         machine = await self._node.cluster.read(left_s(call))
-        if machine.roster.machine_version < (since := SINCE[Transfer]):
-            raise Conflict(f"transfers and shares need state machine version {since}: run `idunno upgrade`")
+        machine.roster.require_version(SINCE[Transfer], "a transfer or a share")
         if kind == USER:
             return _Selection(name, [(USER, name)])
         if kind == SCHEDULE:

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from idunno.base.errors import Conflict, NotFound
+from idunno.base.errors import NotFound
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -153,20 +153,12 @@ class ApplicationCalls:
 
     async def _propose(self, command: c.Command, call: Call[_Change]) -> Changed:
         since = c.SINCE[type(command)]
-        if self._cluster.machine.roster.machine_version < since:  # nodes of older releases would stop at the command
-            machine = await self._cluster.read(left_s(call))
-            check_raised(machine)
-            if (version := machine.roster.machine_version) < since:
-                raise Conflict(f"state machine version {version} has no rules: run `idunno upgrade`")
+        if self._cluster.machine.roster.machine_version < since:  # this node may lag
+            what = "a rule" if isinstance(command, c.SetRule) else "an application, a rollout or a change of settings"
+            (await self._cluster.read(left_s(call))).roster.require_version(since, what)
         request = call.request.request
         done, _ = await self._cluster.propose(command, actor=call.actor, request=request, timeout_s=left_s(call))
         return Changed(done.changed)
-
-
-def check_raised(machine: ClusterStateMachine) -> None:
-    """Raises Conflict."""
-    if (version := machine.roster.machine_version) < c.SINCE[c.SetApplication]:
-        raise Conflict(f"the cluster's state machine version {version} has no applications: run `idunno upgrade`")
 
 
 def _named(machine: ClusterStateMachine, name: str) -> Iterator[Application]:

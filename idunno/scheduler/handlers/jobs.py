@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.base.ids import application_named, begun_by
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -69,7 +69,7 @@ OUTPUT_ROW_BYTES: Final = 80
 OUTPUT_ERROR_MAX: Final = 300
 INPUT_BLOCKS_MAX: Final = 2_000
 """The most blocks in a job's input: each lease lists them all, which takes 200 KiB for 16 GiB."""
-NO_RETENTION: Final = "setting how long jobs are kept needs state machine version 7: `idunno upgrade` raises it"
+RETENTION: Final = "setting how long jobs are kept"
 COALESCE_S: Final = 0.1
 """A long poll for a running job returns no sooner than this after the first change, so that a
 thousand completions a second do not cause a thousand responses."""
@@ -119,8 +119,8 @@ class JobCalls(Handlers):
                     f"blocks, but a job can have at most {INPUT_BLOCKS_MAX}: split it into several"
                 )
         is_upgraded = machine.roster.machine_version >= 7
-        if request.kept_ms and not is_upgraded:
-            raise Conflict(NO_RETENTION)
+        if request.kept_ms:
+            machine.roster.require_version(7, RETENTION)
         if request.application:
             job_targets.check_upgraded(machine)
         command = SubmitJob(
@@ -142,12 +142,8 @@ class JobCalls(Handlers):
     async def submit_request(self, call: Call[DurableRequest]) -> JobInfo:
         request = call.request
         since = SINCE[SubmitRequest]  # a leader of an older release could not even read the command
-        if self._cluster.machine.roster.machine_version < since and (
-            (await self._cluster.read(left_s(call))).roster.machine_version < since
-        ):
-            raise Conflict(
-                f"durable requests need state machine version {since}: upgrade all nodes, then run `idunno upgrade`"
-            )
+        if self._cluster.machine.roster.machine_version < since:
+            (await self._cluster.read(left_s(call))).roster.require_version(since, "a durable request")
         chosen = supported_options(self._cluster.machine, request.options)
         command = SubmitRequest(
             request.job, request.name, request.input_version, request.input_kind, request.digest, options=chosen
@@ -260,7 +256,7 @@ def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
     if machine.roster.machine_version >= 6:
         return encoded
     if msgspec.structs.replace(chosen, columnar=False) != options.NO_OPTIONS:
-        raise Conflict("parameters and chosen columns need state machine version 6: `idunno upgrade` raises it")
+        machine.roster.require_version(6, "a parameter or a chosen column")
     return b""
 
 

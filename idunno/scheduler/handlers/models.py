@@ -125,19 +125,16 @@ class ModelCalls(Handlers):
             raise NotLeader("this node is not the scheduler yet")
         check_kind(request.runtime)
         machine = self._cluster.machine
-        if request.trial is not None and (version := machine.roster.machine_version) < SINCE[Promote]:
-            raise Conflict(f"state machine version {version} has no canaries or shadows: run `idunno upgrade`")
-        if request.is_guarded and (version := machine.roster.machine_version) < 6:
-            what = "a strict deploy" if request.strict else "a rule"
-            raise Conflict(f"state machine version {version} cannot check {what}: run `idunno upgrade`")
-        if request.runtime == UPSTREAM and (version := machine.roster.machine_version) < 6:
-            raise Conflict(f"state machine version {version} cannot check who names a server: run `idunno upgrade`")
-        if request.keep_owner and (version := machine.roster.machine_version) < 7:
-            raise Conflict(f"state machine version {version} cannot keep a model's owner: run `idunno upgrade`")
-        if request.has_example and (version := machine.roster.machine_version) < 7:
-            raise Conflict(f"state machine version {version} cannot check an example: run `idunno upgrade`")
-        if (request.access or request.runtime == WEB) and (version := machine.roster.machine_version) < 8:
-            raise Conflict(f"state machine version {version} has no web apps, secrets or ports: run `idunno upgrade`")
+        for is_used, since, what in (
+            (request.trial is not None, SINCE[Promote], "a canary or a shadow"),
+            (request.is_guarded, 6, "a strict deploy" if request.strict else "a rule"),
+            (request.runtime == UPSTREAM, 6, "a model that names a server"),
+            (request.keep_owner, 7, "keeping a model's owner"),
+            (request.has_example, 7, "checking an example"),
+            (bool(request.access) or request.runtime == WEB, 8, "a web app, a secret or a port"),
+        ):
+            if is_used:
+                machine.roster.require_version(since, what)
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         needs = self._granted_needs(request.model, request.needs, actor)
@@ -195,8 +192,8 @@ class ModelCalls(Handlers):
         serving = machine.registry.find(model)
         inherited = ANY_NODE if serving is None or serving.before == NEVER_SERVED else serving.needs
         needs = StatedNeeds.of(stated.require, stated.device).resolved(inherited)
-        if needs and (version := machine.roster.machine_version) < NEEDS_SINCE:
-            raise Conflict(f"state machine version {version} cannot require {needs}: run `idunno upgrade`")
+        if needs:
+            machine.roster.require_version(NEEDS_SINCE, f"requiring {needs}")
         if needs.gpu:
             check_gpu((), actor, machine)  # the state machine checks again, with the files
         return needs
@@ -225,11 +222,8 @@ class ModelCalls(Handlers):
 
         async def here(call: Call[RollbackModel], timeout_s: float) -> ModelInfo:
             machine = self._cluster.machine
-            serving, version = machine.registry.get(request.model), machine.roster.machine_version
-            if version < SINCE[Rollback]:  # nodes of older releases would stop at the command
-                raise Conflict(
-                    f"the cluster's state machine version {version} keeps no earlier models: run `idunno upgrade`"
-                )
+            serving = machine.registry.get(request.model)
+            machine.roster.require_version(SINCE[Rollback], "a rollback")
             to = request.to or machine.registry.rollback_target(request.model)
             target = machine.registry.version(request.model, to) or serving
             if target is not serving and not machine.registry.earlier_result(request.model, request.request):
@@ -244,9 +238,8 @@ class ModelCalls(Handlers):
     async def load(self, call: Call[LoadModel], timeout_s: float) -> ModelInfo:
         request, actor = call.request, call.actor
         machine = self._cluster.machine
-        record, version = machine.registry.get(request.model), machine.roster.machine_version
-        if version < SINCE[SetLoaded]:  # nodes of older releases would stop at the command
-            raise Conflict(f"the cluster's state machine version {version} cannot unload models: run `idunno upgrade`")
+        record = machine.registry.get(request.model)
+        machine.roster.require_version(SINCE[SetLoaded], "loading or unloading a model")
         assign: tuple[NodeId, ...] = ()
         if request.loaded:
             await self._check_fit(f"{request.model} is not loaded", record.needs, record.files, timeout_s)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from idunno.base.errors import Conflict, PermissionDenied
+from idunno.base.errors import PermissionDenied
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.state.ledger import FINISHED, JOBS_MAX
@@ -21,7 +21,7 @@ from idunno.scheduler.api.retention import (
     OldJobs,
     PutRetention,
 )
-from idunno.scheduler.handlers.jobs import JOBS_SHOWN, NO_RETENTION, visible
+from idunno.scheduler.handlers.jobs import JOBS_SHOWN, RETENTION, visible
 from idunno.wire.calls import Call, Registrar, Role, left_s
 
 SLICE: Final = 2_000
@@ -45,8 +45,7 @@ class RetentionCalls:
 
     async def set(self, call: Call[PutRetention]) -> JobRetention:
         request = call.request
-        if (await self._cluster.read(left_s(call))).roster.machine_version < 7:
-            raise Conflict(NO_RETENTION)
+        (await self._cluster.read(left_s(call))).roster.require_version(7, RETENTION)
         command = RetainJob(request.job, request.kept_ms) if request.job else RetainJobs(request.kept_ms)
         await self._cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
         return JobRetention(request.kept_ms)

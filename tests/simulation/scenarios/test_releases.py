@@ -101,7 +101,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_back_and_each_side_leads() -> No
         assert await come_back_as_admin(world) == "user"  # as the old release does
         client, durable = cluster.clients[0], DurableRequest(new_request(), "model", 1, "", "")
         await lead(world, world.machines[0])
-        with pytest.raises(Conflict, match="durable requests need state machine version 5: upgrade all nodes"):
+        with pytest.raises(Conflict, match="a durable request needs state machine version 5: upgrade all nodes"):
             await client.inside(lambda: client.session.call(SUBMIT_REQUEST, durable, timeout_s=10.0))
         found = await look(world)
         assert (found.version, found.next, found.ready) == (4, 5, False)

@@ -126,6 +126,12 @@ class Roster:
 
     # -- reading -----------------------------------------------------------------------------------
 
+    def require_version(self, since: int, what: str) -> None:
+        """Raises Conflict below this state machine version, where nodes of older releases may run.
+        They would stop at a command that they do not know."""
+        if self.machine_version < since:
+            raise Conflict(f"{what} needs state machine version {since}: upgrade all nodes, then run `idunno upgrade`")
+
     def find(self, node: NodeId) -> NodeRecord | None:
         return self._nodes.get(node)
 

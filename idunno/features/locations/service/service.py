@@ -98,8 +98,7 @@ class LocationService:
         if len(location.write) > WRITE_FOLDERS_MAX:
             raise InvalidArgument(f"a location has at most {WRITE_FOLDERS_MAX} writable folders: name their parent")
         roster = (await self._node.cluster.read(left_s(call))).roster
-        if roster.machine_version < MACHINE_VERSION:
-            raise Conflict(f"locations need state machine version {MACHINE_VERSION}: run `idunno upgrade`")
+        roster.require_version(MACHINE_VERSION, "a location")
         grants = tuple(grant_to(user, roster) for user in location.users)
         record = LocationRecord(location.url, location.write, grants, call.actor.name)
         check = await self._try(record)

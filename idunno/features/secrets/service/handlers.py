@@ -82,8 +82,7 @@ class SecretService(SecretSource):
     async def _user(self, call: Call[Q]) -> str:
         """The caller, once this node is up to date. Raises Conflict, PermissionDenied."""
         machine = await self._node.cluster.read(left_s(call))
-        if (version := machine.roster.machine_version) < api.SINCE:
-            raise Conflict(f"state machine version {version} has no secrets: run `idunno upgrade`")
+        machine.roster.require_version(api.SINCE, "a secret")
         trust.check_user(machine, call.actor.name)
         return call.actor.name
 
