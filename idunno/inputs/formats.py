@@ -79,14 +79,6 @@ class _Input(NamedTuple):
     depth: int = 0  # layers of compression around `file`
 
 
-class Opened(NamedTuple):
-    """A reader, and the layers inside it."""
-
-    reader: Reader
-    typed: Typed | None
-    base: Reader
-
-
 def open_source(
     path: str,
     kind: str,
@@ -106,7 +98,7 @@ def open_source(
             signature = as_read(signature)
             if kind == results.KIND:
                 return BlockReader(Path(path).read_bytes(), signature, column_spec(signature, options))
-            return open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan()).reader
+            return open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan())
         make = _LEGACY_READERS.get(kind)
         if make is None:
             raise InvalidArgument(f"unknown input kind {kind[:40]!r}: known are {', '.join(KINDS)}")
@@ -126,7 +118,7 @@ def has_index(path: str, edge_bytes: int) -> bool:
         return int.from_bytes(file.read(4), "little") + 8 <= edge_bytes
 
 
-def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec, plan: Plan) -> Opened:
+def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec, plan: Plan) -> Reader:
     """Raises InvalidArgument, OSError."""
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
     kind, types = split_kind(kind)
@@ -136,11 +128,7 @@ def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec
         converted = _for_model(reader, source)
         if signature.nulls or signature.training is not None or signature.route or signature.validated:
             converted.origin = Origin(types=types) if types else _origin_of(reader)
-        return Opened(
-            converted,
-            converted if isinstance(converted, Typed) else None,
-            reader.source if isinstance(reader, Typed) else reader,
-        )
+        return converted
     except decompression.DAMAGE_ERRORS as error:
         file.close()
         raise InvalidArgument(f"the input is truncated or damaged: {error}") from error

@@ -179,6 +179,11 @@ class Layer(Reader):
         self.source.close()
 
 
+def base_of(reader: Reader) -> Reader:
+    """The reader of the file's format, inside all layers."""
+    return base_of(reader.source) if isinstance(reader, Layer) else reader
+
+
 class RowList(Reader):
     """Rows that are all in memory. `kept`: as in Chunk. `is_table`: they are those of a Table."""
 

@@ -14,6 +14,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.formats import cells
 from idunno.formats.arrow_types import common_type, converted
 from idunno.inputs.common.column_matching import column_spec, fold_name
+from idunno.inputs.common.rows import base_of
 from idunno.inputs.tables.arrow_columns import NATIVE
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
@@ -66,7 +67,7 @@ def as_fixed(name: str, column: Any, kind: Any, *, may_cast: bool) -> Any:
 
 def has_optional_columns(reader: SplitReader) -> bool:
     """JSON may leave out missing values."""
-    return not isinstance(reader.opened.base, Columnar | Delimited)
+    return not isinstance(base_of(reader), Columnar | Delimited)
 
 
 def pandas_types(schema: Any) -> dict[str, str]:
@@ -90,7 +91,7 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Cont
     reader.order_as(types.positional)
     stored = schema_of(types.stored)
     hold_parquet(reader, stored, given)
-    if (typed := reader.opened.typed) is None:
+    if (typed := reader.typed) is None:
         return
     if rows := typed.observe(reader.rows, evidence := dict[Any, Any]()):
         check_columns(evidence, [column.name for column in types.frame], may_lack=has_optional_columns(reader))
@@ -132,7 +133,7 @@ def _check_nullable(name: object, kind: str) -> None:
 
 def hold_parquet(reader: SplitReader, stored: Any, given: Container[str]) -> None:
     """A column without a value in the sample keeps the type that each file gives it."""
-    source = reader.opened.base
+    source = base_of(reader)
     if not isinstance(source, Columnar):
         return
     fixed = {field.name: field.type for field in stored if not pa.types.is_null(field.type)}
@@ -144,7 +145,7 @@ def hold_parquet(reader: SplitReader, stored: Any, given: Container[str]) -> Non
         }
         return pa.table(columns, metadata=stored.metadata)
 
-    if reader.opened.typed is not None:
+    if reader.typed is not None:
         source.convert = convert
         return
     for field in source.schemas()[0]:  # the signature has the exact types

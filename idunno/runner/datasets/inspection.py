@@ -12,7 +12,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common import decompression
 from idunno.inputs.common.record_file import HEAD_BYTES_MAX, RecordFile
-from idunno.inputs.common.rows import HEAD_ROWS, NoRows, Reader
+from idunno.inputs.common.rows import HEAD_ROWS, NoRows, Reader, base_of
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.json_files import NotJson
 from idunno.ipc.control import Inspect, Inspected
@@ -31,7 +31,7 @@ def inspect(request: Inspect) -> Inspected:
 
 def _open(request: Inspect) -> Reader:
     assert request.signature is not None
-    return open_table(request.path, request.piece, request.signature, options.decode(request.options)).base
+    return base_of(open_table(request.path, request.piece, request.signature, options.decode(request.options)))
 
 
 def _footer(request: Inspect) -> Inspected:

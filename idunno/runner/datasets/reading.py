@@ -12,12 +12,13 @@ from idunno.base.text import document_text
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, NoRows, Reader
+from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Layer, NoRows, Reader, base_of
 from idunno.inputs.common.values import as_read
-from idunno.inputs.formats import Opened, open_by_content
+from idunno.inputs.formats import open_by_content
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines
+from idunno.inputs.tables.typed import Typed
 from idunno.jobs.datasets.pieces import GROUPED, Piece
 from idunno.models.columns import listed
 from idunno.models.options import Options
@@ -52,7 +53,7 @@ class FileGroup(Reader):
         self._file.close()
 
 
-def open_table(path: str, piece: Piece, signature: Signature, options: Options, names: tuple[str, ...] = ()) -> Opened:
+def open_table(path: str, piece: Piece, signature: Signature, options: Options, names: tuple[str, ...] = ()) -> Reader:
     """`names`: the order of columns for a model that names none. Raises InvalidArgument."""
     with open(path, "rb") as file:
         if piece.kind and (piece.kind == "parquet") != (kind_of_bytes(file.read(HEAD_BYTES)) == "parquet"):
@@ -64,11 +65,12 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
     constants = tuple(pair for pair in piece.partition.items() if takes_all or fold_name(pair[0]) in named)
     want = replace(want, names=names or want.names, constants=constants)
     opened = open_by_content(path, piece.kind, signature, want, Plan())
-    if not isinstance(opened.base, Columnar | RecordFile | JsonDocument):
-        opened.reader.close()
+    base = base_of(opened)
+    if not isinstance(base, Columnar | RecordFile | JsonDocument):
+        opened.close()
         raise InvalidArgument(f"its content is not {piece.kind or 'Parquet, CSV or JSON Lines'}")
-    if piece.span is not None and piece.span.text is not None and isinstance(opened.base, RecordFile):
-        opened.base.begin_at(piece.span.text.head)
+    if piece.span is not None and piece.span.text is not None and isinstance(base, RecordFile):
+        base.begin_at(piece.span.text.head)
     return opened
 
 
@@ -83,7 +85,7 @@ def check_columns(own: Collection[object], fixed: Collection[object], *, may_lac
         )
 
 
-class SplitReader(Reader):
+class SplitReader(Layer):
     """A Reader of the piece's rows. It counts them from 0, and their ids are those in the file."""
 
     def __init__(self, path: str, piece: Piece, signature: Signature, options: Options) -> None:
@@ -96,33 +98,34 @@ class SplitReader(Reader):
         self.schema: tuple[Column, ...] | None = None
         self.lone_header: Sequence[str] = ()
         """The only line of a text file without rows."""
-        self.opened = self._open()
-        self.note = self.opened.reader.note
-        span, count = piece.span, self.opened.reader.count()
+        super().__init__(self._open())
+        span, count = piece.span, self.source.count()
         self._skipped = span.text.row if span is not None and span.text is not None else 0
         self.rows = range(count) if span is None else range(span.first - self._skipped, span.last - self._skipped)
-        """Of `opened`."""
+        """Of `source`."""
         self.first_row = span.first if span is not None else 0
         if not 0 <= self.rows.start <= self.rows.stop <= count:
             self.close()
             raise InvalidArgument("it has other rows than the manifest says: score all files again with --all")
 
-    def _open(self) -> Opened:
+    def _open(self) -> Reader:
         path, piece, _, _ = self._arguments
         if piece.kind in GROUPED:
-            group = FileGroup(path, piece.files, as_text=piece.kind == "documents")
-            return Opened(group, None, group)
+            return FileGroup(path, piece.files, as_text=piece.kind == "documents")
         try:
             return open_table(*self._arguments)
         except NoRows as empty:  # as Spark writes for an empty partition
             self.lone_header = empty.header
-            nothing = FileGroup(path, [])
-            return Opened(nothing, None, nothing)
+            return FileGroup(path, [])
+
+    @property
+    def typed(self) -> Typed | None:
+        return self.source if isinstance(self.source, Typed) else None
 
     @property
     def positional(self) -> tuple[str, ...]:
         """The columns that the model gets, if only their order tells it which is which."""
-        base = self.opened.base
+        base = base_of(self)
         if self._is_positional and isinstance(base, Columnar | Delimited | JsonLines | JsonDocument):
             return tuple(base.used)
         return ()
@@ -132,7 +135,7 @@ class SplitReader(Reader):
         check_columns(self.positional, names)
         if names != self.positional:
             self.close()
-            self.opened = open_table(*self._arguments, names)
+            self.source = open_table(*self._arguments, names)
 
     def count(self) -> int:
         return len(self.rows)
@@ -142,10 +145,7 @@ class SplitReader(Reader):
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         rows = self.rows[first:last]
-        chunk = self.opened.reader.read(rows.start, rows.stop, budget)
+        chunk = self.source.read(rows.start, rows.stop, budget)
         if not isinstance(chunk.ids, range):
             return chunk
         return replace(chunk, ids=range(chunk.ids.start + self._skipped, chunk.ids.stop + self._skipped))
-
-    def close(self) -> None:
-        self.opened.reader.close()

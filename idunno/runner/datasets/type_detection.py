@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.arrow_types import common_type
-from idunno.inputs.common.rows import HEAD_ROWS, Budget
+from idunno.inputs.common.rows import HEAD_ROWS, Budget, base_of
 from idunno.inputs.tables.arrow_columns import NativeEvidence
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.schemas import Evidence
@@ -30,19 +30,17 @@ CATEGORIES_MAX: Final = 1_000
 
 def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple[Types, list[str]]:
     """The types, and notes for the user. `given`: by `--schema`."""
-    footers = {base: null_counts(base) for reader in readers if isinstance(base := reader.opened.base, Columnar)}
+    footers = {base: null_counts(base) for reader in readers if isinstance(base := base_of(reader), Columnar)}
     stored = _unified([_without_empty(footer.schemas()[0], footer, nulls) for footer, nulls in footers.items()], given)
     kept = [footer.schemas()[1] for footer in footers]
     by_file: dict[SplitReader, dict[Any, Any]] = {}
     for reader in filter(SplitReader.count, readers):
         with suppress(InvalidArgument):  # the file's own task reports it
-            if not footers and (
-                head := reader.opened.base.read_arrow(0, min(reader.count(), HEAD_ROWS), Budget()).kept
-            ):
+            if not footers and (head := base_of(reader).read_arrow(0, min(reader.count(), HEAD_ROWS), Budget()).kept):
                 kept.append(head.schema)
-            if reader.opened.typed is not None:
+            if reader.typed is not None:
                 hold_parquet(reader, stored, given)
-                reader.opened.typed.observe(reader.rows, own := dict[Any, Any]())
+                reader.typed.observe(reader.rows, own := dict[Any, Any]())
                 by_file[reader] = own
     nullable = {name for nulls in footers.values() for name in +nulls}
     frame = _frame(_agreeing(by_file) or list(by_file), given, nullable)
@@ -80,7 +78,7 @@ def _agreeing(by_file: Mapping[SplitReader, Mapping[Any, Any]]) -> list[SplitRea
 def _frame(readers: Sequence[SplitReader], given: Mapping[str, str], nullable: Collection[str]) -> dict[Column, str]:
     """The columns of these files as one table, each with a note."""
     pooled: dict[Any, Any] = {}
-    rows = sum(typed.observe(reader.rows, pooled) for reader in readers if (typed := reader.opened.typed))
+    rows = sum(typed.observe(reader.rows, pooled) for reader in readers if (typed := reader.typed))
     columns = {}
     for name, evidence in pooled.items():
         (column, note), kind = evidence.column(rows), given.get(str(name), "")

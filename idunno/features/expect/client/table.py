@@ -21,7 +21,7 @@ from idunno.formats.detection import kind_of_name
 from idunno.inputs.common import decompression
 from idunno.inputs.common.cells import is_empty, is_number
 from idunno.inputs.common.column_matching import column_spec
-from idunno.inputs.common.rows import ArrowRows, Bad, Budget, Reader, Table
+from idunno.inputs.common.rows import ArrowRows, Bad, Budget, Reader, Table, base_of
 from idunno.inputs.formats import open_by_content
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
@@ -129,7 +129,7 @@ def _open(path: str, kind: str) -> Reader:
     want = column_spec(_ANY_TABLE, _ALL_COLUMNS)
     if kind == "csv":
         want = dataclasses.replace(want, names=_numbered_header(path))
-    return open_by_content(path, kind, _ANY_TABLE, want, Plan()).base
+    return base_of(open_by_content(path, kind, _ANY_TABLE, want, Plan()))
 
 
 def _numbered_header(path: str) -> tuple[str, ...]:
