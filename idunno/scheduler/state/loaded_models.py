@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from idunno.base.ids import NodeId
+from idunno.base.text import some_of
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement.load_costs import format_size
 from idunno.scheduler.core.placement.placement import GPU_HINT, MEMORY_HINT
@@ -63,6 +64,4 @@ def loaded_on(dispatch: Dispatch, node: NodeId) -> list[str]:
 
 
 def _listed(names: list[str]) -> str:
-    names = sorted(set(names))
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(names[:NAMES_SHOWN]) + more
+    return some_of(sorted(set(names)), NAMES_SHOWN)
