@@ -69,7 +69,7 @@ async def until_ready(
         async with asyncio.timeout(timeout_s):
             async for count in _start_paced(starts, processes):
                 waits_for = f"the nodes to start: {count} of {len(nodes)} have started"
-                if waits_for != told and time.monotonic() - since_s >= STALLED_S:
+                if count < len(nodes) and waits_for != told and time.monotonic() - since_s >= STALLED_S:
                     told, since_s = waits_for, time.monotonic()
                     to_terminal(f"started {count} of {len(nodes)} nodes")
             while True:
