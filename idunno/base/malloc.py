@@ -22,6 +22,12 @@ def give_back_large_blocks(kept_bytes: int = 128 * 1024) -> None:
     _set_option(_M_TRIM_THRESHOLD, kept_bytes)
 
 
+def keep_large_blocks() -> None:
+    """Reuse freed blocks until `give_back_free_memory`. Fresh pages cost more than copying does."""
+    _set_option(_M_MMAP_THRESHOLD, 32 * _LARGE_BYTES)  # glibc's maximum
+    _set_option(_M_TRIM_THRESHOLD, 64 * _LARGE_BYTES)
+
+
 def use_one_arena() -> None:
     """Have threads that start from now on allocate from the main arena. Each other arena keeps up
     to 64 MB free at its end, which `give_back_free_memory` does not reach."""

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import repeat
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -21,6 +22,8 @@ from idunno.models.signature import JSON
 JSON_NUMBERS: Final = {"float64": float, "int64": int, "bool": bool}
 """The types of numpy that a reader of JSON arrives at by itself."""
 NON_FINITE: Final = {name: CellType(name) for name in ("inf", "-inf", "nan")}
+HEAD_BYTES: Final = 4_096
+"""So much of a column of text shows whether it repeats a few labels."""
 _SCALARS: Final = frozenset((str, int, float, bool, type(None)))
 
 
@@ -71,7 +74,7 @@ def with_nulls(value: Any, *, mark: bool = False) -> Any:
 
 def encode(name: str, cells: Sequence[Any], *, typed: bool) -> OutputColumn:
     """A JSON column. `typed`: it has marks for its numbers even if it has no TypedCell."""
-    if typed and set(map(type, cells)) == {TypedCell} and len({cell.type for cell in cells}) == 1:
+    if typed and all(type(cell) is TypedCell for cell in cells) and len({cell.type for cell in cells}) == 1:
         column = encode(name, [cell.value for cell in cells], typed=True)
         return msgspec.structs.replace(column, marks=[*column.marks, Mark(cells[0].type)])
     foreign: set[type] = set()
@@ -108,7 +111,9 @@ def _find_marks(value: Any, path: CellPath, paths: dict[CellType, list[CellPath]
 
 def decode(column: OutputColumn, rows: int) -> list[Any]:
     """The cells of a JSON column, with its marks applied. Raises Corrupt."""
-    cells = results.json_values(column, rows)
+    if sum(not mark.paths for mark in column.marks) > 2:  # each makes an object for every row
+        raise Corrupt(f"the output {column.name[:80]!r} has too many types")
+    cells = _json_cells(column, rows)
     try:
         for mark in column.marks:
             if not mark.paths:
@@ -122,3 +127,12 @@ def decode(column: OutputColumn, rows: int) -> list[Any]:
     except (LookupError, TypeError, ValueError) as error:
         raise Corrupt(f"the types of the output {column.name[:80]!r} do not fit its values") from error
     return cells
+
+
+def _json_cells(column: OutputColumn, rows: int) -> list[Any]:
+    """The values of a JSON column. Rows with one label share its string, which halves the time."""
+    head = column.data[:HEAD_BYTES].decode(errors="replace").split('","')[1:-1]
+    if len(column.data) > HEAD_BYTES and 8 * len(set(head)) < len(head):
+        with suppress(Corrupt):  # a later row has another value
+            return results.json_values(column, rows, Literal[tuple(sorted(set(head)))])
+    return results.json_values(column, rows)

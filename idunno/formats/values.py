@@ -30,7 +30,7 @@ def values_of(block: Block, *, arrays: bool = True) -> Values:
         elif arrays:
             import numpy as np
 
-            found[one.name] = np.frombuffer(one.data, f"<{results.CODES[one.type]}").reshape(rows, *one.shape)
+            found[one.name] = np.ndarray((rows, *one.shape), f"<{results.CODES[one.type]}", one.data)
         else:
             found[one.name] = _typed_numbers(one.type, list(results.column_values(one, rows)))
     return of_columns(found)

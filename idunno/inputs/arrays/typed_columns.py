@@ -1,4 +1,4 @@
-"""Makes Python values and pandas' columns of typed cells (formats/typed_cells.py).
+"""Maps the types of Python and pandas to those of typed cells (formats/typed_cells.py), and back.
 
 Another model has written the types, so only the names in this module are ever looked up.
 """
@@ -33,6 +33,26 @@ MISSING_TEXT: Final = CellType("str")
 """Of a NaN in a column of text, which may have no other value to show its type."""
 _is_time: Final = re.compile(r"(datetime|timedelta)64\[\w{1,2}\]").fullmatch
 _NUMBER_TYPES: Final = {cls: name for name, cls in JSON_NUMBERS.items()}
+
+
+def column_type(dtype: Any) -> CellType | None:
+    """The type of a column's cells. None: their values show it."""
+    if isinstance(dtype, np.dtype):
+        return CellType(dtype.name) if dtype.kind in "Mm" else None
+    if hasattr(dtype, "tz"):
+        return CellType(f"datetime64[{dtype.unit}]", _zone_name(dtype.tz))
+    return CellType(str(dtype)) if hasattr(dtype, "na_value") and str(dtype) in NULLABLE else None
+
+
+def value_type(value: Any) -> CellType | None:
+    """The type of a single value. None: it is passed on as its JSON."""
+    if isinstance(value, datetime):
+        return CellType(f"datetime64[{getattr(value, 'unit', 'us')}]", _zone_name(value.tzinfo))
+    if isinstance(value, timedelta):
+        return CellType(f"timedelta64[{getattr(value, 'unit', 'us')}]")
+    if isinstance(value, np.generic | np.ndarray):
+        return column_type(value.dtype)
+    return CellType(type(value).__name__) if type(value) in CLASSES.values() else None
 
 
 def python_value(cell: Any) -> Any:
@@ -117,6 +137,14 @@ def _times(values: list[Any], name: str) -> Array:
     if name.startswith("timedelta"):
         values = [msgspec.convert(value, timedelta) if type(value) is str else value for value in values]
     return np.array(values, name)
+
+
+def _zone_name(zone: tzinfo | None) -> str:
+    """A zone's name in zoneinfo or pytz, or else its fixed offset. One with neither becomes UTC."""
+    if zone is None:
+        return ""
+    name = getattr(zone, "key", None) or getattr(zone, "zone", None)
+    return name or f"{(zone.utcoffset(None) or timedelta()).total_seconds():+.0f}"
 
 
 def _zone(name: str) -> tzinfo:

@@ -17,7 +17,7 @@ import numpy as np
 
 from idunno.formats.typed_cells import TypedCell, encode_json, with_type
 from idunno.formats.values import as_list
-from idunno.inputs.arrays.typed_columns import MISSING_TEXT, OBJECT
+from idunno.inputs.arrays.typed_columns import MISSING_TEXT, OBJECT, column_type, value_type
 from idunno.inputs.common.rows import Array
 from idunno.inputs.images.decoding import decode
 from idunno.inputs.tables.frames import Frame
@@ -25,7 +25,6 @@ from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form
 from idunno.models.results import CellType
 from idunno.models.signature import JSON, TEXT, TensorSpec
-from idunno.runner.adapters import cell_types
 from idunno.runner.adapters.builtin_values import as_builtin
 from idunno.runner.interface.outputs import Column, Columns
 
@@ -159,7 +158,8 @@ def columns_of(result: Any, count: int, *, typed: bool = False) -> Columns:
     if result is None:
         raise MissingOutput("predict returned None: it must return an output for each row")
     if hasattr(result, "columns") and hasattr(result, "iloc"):
-        result = dict(result.items())
+        is_floats = {getattr(dtype, "char", "") for dtype in result.dtypes} in ({"f"}, {"d"})  # each Series is slow
+        result = dict(zip(result.columns, result.to_numpy().T, strict=True) if is_floats else result.items())
     elif isinstance(result, tuple) and result and all(np.ndim(_unwrap(part)) for part in result if part is not None):
         result = dict(zip(getattr(result, "_fields", (f"output_{i}" for i in range(len(result)))), result, strict=True))
     if isinstance(result, Mapping) and result:
@@ -170,17 +170,18 @@ def columns_of(result: Any, count: int, *, typed: bool = False) -> Columns:
 def _typed_column(part: Any, count: int, where: str) -> Column:
     """One output, whose cells have the type of its array or Series, or else their own."""
     dtype: Any = getattr(part, "dtype", None)
+    cell_type = column_type(dtype)
     if hasattr(dtype, "ordered"):
         names = _typed_column(dtype.categories, len(dtype.categories), where)
         own = next((name.type for name in names if type(name) is TypedCell), CellType(""))
         cell_type = CellType(own.name, own.zone, encode_json(names), bool(dtype.ordered))
+    if cell_type is not None:
         return with_type(cell_type, as_list(_column(part, count, where)))
-    if (of_all := cell_types.of_dtype(dtype)) is not None:
-        return with_type(of_all, as_list(_column(part, count, where)))
     cells = _column(part, count, where, _typed_value)
-    if isinstance(cells, list) and hasattr(part, "iloc") and str(dtype) == "object":
+    pandas_type = str(dtype) if isinstance(cells, list) and hasattr(part, "iloc") else ""
+    if pandas_type == "object":
         return [TypedCell(OBJECT, cell) if cell is None or isinstance(cell, int | float) else cell for cell in cells]
-    if getattr(part, "hasnans", False) and str(dtype) == MISSING_TEXT.name:
+    if pandas_type == MISSING_TEXT.name:
         return [cell if type(cell) is str else TypedCell(MISSING_TEXT, cell) for cell in cells]
     return cells
 
@@ -211,7 +212,7 @@ def _unwrap(value: Any) -> Any:
     if hasattr(value, "detach"):
         value = value.detach().cpu()
         value = value.float() if "bfloat16" in str(value.dtype) else value  # numpy has none
-    if hasattr(value, "iloc") and getattr(value, "hasnans", False) and value.dtype.kind in "iub":
+    if hasattr(value, "iloc") and hasattr(type(value), "hasnans") and value.dtype.kind in "iub" and value.hasnans:
         return value.to_numpy(object)  # floats would round large integers
     for method in ("numpy", "toarray", "to_numpy", "__array__"):
         if hasattr(value, method) and not isinstance(value, np.generic):
@@ -221,7 +222,7 @@ def _unwrap(value: Any) -> Any:
 
 def _typed_value(value: Any) -> Any:
     """An output as a JSON value with TypedCells. Raises InvalidOutput."""
-    if type(value) in (str, int, float, dict, list) or (cell_type := cell_types.of_value(value)) is None:
+    if type(value) in (str, int, float, dict, list) or (cell_type := value_type(value)) is None:
         return _json_value(value, _typed_value)
     plain = _json_value(value)
     return None if plain is None else TypedCell(cell_type, plain)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TypeAlias
 
 import numpy as np
 
-from idunno.formats.values import concatenate, take
+from idunno.formats.values import as_columns, concatenate, take
 from idunno.inputs.common.rows import Bad
 from idunno.models.batching import BatchPolicy
+from idunno.runner.batching.request_batch import Batch
 from idunno.runner.interface.model import Results
 from idunno.runner.interface.outputs import Columns, as_one
 
@@ -35,3 +36,13 @@ def join(parts: Sequence[Part], policy: BatchPolicy | None = None, errors: Mappi
     if good != sorted(good):
         joined = take(joined, np.argsort(good))
     return Results(joined, errors, policy)
+
+
+def good_parts(batch: Batch, parts: Sequence[Part]) -> Iterator[Part]:
+    """The parts without the rows of requests that have failed. They have no errors of their own."""
+    good = set(batch.good_rows() if batch.errors else ())
+    for positions, results in parts:
+        if not batch.errors:
+            yield positions, results
+        elif kept := [at for at, position in enumerate(positions) if position in good]:
+            yield [positions[at] for at in kept], Results(as_columns(take(dict(results.columns), np.array(kept))))

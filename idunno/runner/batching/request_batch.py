@@ -66,13 +66,8 @@ class Batch(msgspec.Struct, frozen=True):
 
     def good_rows(self) -> list[int]:
         """The rows of the requests without an error."""
-        found: list[int] = []
-        first = 0
-        for i, rows in enumerate(self.rows):
-            if i not in self.errors:
-                found += range(first, first + rows)
-            first += rows
-        return found
+        spans = enumerate(pairwise(accumulate(self.rows, initial=0)))
+        return [row for request, span in spans if request not in self.errors for row in range(*span)]
 
 
 def row_error(cls: type[IdunnoError], error: str, row: int, rows: int) -> IdunnoError:

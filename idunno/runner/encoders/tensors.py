@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from itertools import accumulate
 from typing import Any
 
 import msgspec
 import numpy as np
 
 from idunno.formats.typed_cells import to_json
-from idunno.formats.values import concatenate
 from idunno.inputs.common.rows import Array
 from idunno.ipc.inference import Output
 from idunno.models.results import type_name
 from idunno.models.signature import TensorSpec
+from idunno.runner.batching.joining import Part, good_parts, join
 from idunno.runner.batching.one_call import in_signature_order
 from idunno.runner.batching.request_batch import Batch
+from idunno.runner.interface.model import Results
 from idunno.runner.interface.outputs import Column, Columns, as_tensor, json_rows
 
 _encode_lines = msgspec.json.Encoder().encode_lines
@@ -27,10 +27,10 @@ class TensorEncoder:
     def __init__(self, batch: Batch, specs: Sequence[TensorSpec], added: Sequence[str] = ()) -> None:
         """`added`: the outputs that follow those of the signature."""
         self._batch, self._specs, self._added = batch, specs, added
-        self._chunks: list[tuple[Sequence[int], Columns]] = []
+        self._parts: list[Part] = []
 
     def add(self, positions: Sequence[int], columns: Columns) -> None:
-        self._chunks.append((positions, columns))
+        self._parts.append((positions, Results(columns)))
 
     def finish(self) -> tuple[list[Output], list[bytes]]:
         """The outputs of the requests without an error. Raises ModelFailed."""
@@ -51,29 +51,18 @@ class TensorEncoder:
         return _encode((name, columns[name]) for name in names)
 
     def _joined(self) -> list[Column]:
-        if len(self._chunks) == 1 and not self._batch.errors and isinstance(self._chunks[0][0], range):  # as usual
-            return self._ordered(self._chunks[0][1], len(self._chunks[0][0]))
-        if not self._batch.errors and _are_consecutive([positions for positions, _ in self._chunks]):
-            chunks = [self._ordered(columns, len(positions)) for positions, columns in self._chunks]
-            return [concatenate(parts, list) for parts in zip(*chunks, strict=True)]
-        good = self._batch.good_rows()
-        wanted, by_row = set(good), dict[int, tuple[Any, ...]]()
-        for positions, columns in self._chunks:
-            if not wanted.isdisjoint(positions):
-                outputs = self._ordered(columns, len(positions))
-                by_row.update(zip(positions, zip(*outputs, strict=True), strict=True))
-        return [[by_row[row][i] for row in good] for i in range(len(self._specs) + len(self._added))]
+        """Each output of the requests without an error."""
+        parts = [(at, self._ordered(found.columns, len(at))) for at, found in good_parts(self._batch, self._parts)]
+        if len(parts) == 1 and isinstance(parts[0][0], range):  # as usual
+            return parts[0][1]
+        numbered = [(at, Results({str(i): column for i, column in enumerate(columns)})) for at, columns in parts]
+        return list(join(numbered).columns.values())
 
     def _ordered(self, columns: Columns, count: int) -> list[Column]:
         if not self._added:
             return in_signature_order(columns, self._specs, count)
         own = {name: column for name, column in columns.items() if name not in self._added}
         return in_signature_order(own, self._specs, count) + [columns[name] for name in self._added]
-
-
-def _are_consecutive(chunks: Sequence[Sequence[int]]) -> bool:
-    ends = accumulate(map(len, chunks))
-    return all(positions == range(end - len(positions), end) for positions, end in zip(chunks, ends, strict=True))
 
 
 def _encode(columns: Iterable[tuple[str, Column]]) -> tuple[list[Output], list[bytes]]:

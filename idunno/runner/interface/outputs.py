@@ -7,8 +7,9 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from idunno.base.errors import ModelFailed
-from idunno.formats.typed_cells import to_json
+from idunno.formats.typed_cells import JSON_NUMBERS, to_json
 from idunno.inputs.common.rows import Array
+from idunno.models.results import type_name
 from idunno.models.signature import JSON, TEXT, Signature, TensorSpec, row_size
 
 Column: TypeAlias = Array | list[Any]
@@ -69,7 +70,7 @@ def top_labels(parts: Column, spec: TensorSpec, signature: Signature) -> list[An
 
 def json_rows(columns: Columns) -> list[Any]:
     """Each row's JSON value: the sole unnamed output, or an object."""
-    listed = [one.tolist() if isinstance(one, np.ndarray) else _plain(one) for one in columns.values()]
+    listed = [one if isinstance(one, list) and is_plain(one) else to_json(one) for one in columns.values()]
     if list(columns) == [""]:
         return listed[0]
     if len(listed) == 2:  # usually a label and its probabilities; this takes a quarter of the time
@@ -89,8 +90,11 @@ def as_one(columns: Columns) -> Column:
     return [dict(zip(columns, parts, strict=True)) for parts in zip(*columns.values(), strict=True)]
 
 
-def _plain(column: list[Any]) -> list[Any]:
-    return column if set(map(type, column)) <= {str, int, float, bool} else list(map(to_json, column))
+def is_plain(column: Column) -> bool:
+    """Whether it is plain at a glance that JSON has the types of this output."""
+    if isinstance(column, np.ndarray):
+        return type_name(column.dtype) in JSON_NUMBERS
+    return set(map(type, column)) <= {str, int, float, bool}
 
 
 def as_tensor(column: Column) -> Column:

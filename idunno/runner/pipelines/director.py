@@ -20,6 +20,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
+from idunno.base.malloc import keep_large_blocks
 from idunno.formats import stages
 from idunno.formats.ensembles import Member
 from idunno.formats.typed_cells import encode_json
@@ -41,6 +42,7 @@ other and of any period in the rows."""
 
 def direct(request: Direct) -> Generator[Direction, bytes, None]:
     """The calls of a task, and then its output. Raises ModelFailed, InvalidArgument, OSError."""
+    keep_large_blocks()
     yield (yield from Director(request).run())
 
 

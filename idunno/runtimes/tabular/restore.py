@@ -11,6 +11,7 @@ from idunno.inputs.common.rows import Origin
 from idunno.inputs.tables.frames import Frame
 from idunno.models.kinds.interface import RowsRejected
 from idunno.models.model_toml import TYPES
+from idunno.models.results import type_name
 from idunno.models.signature import TEXT, TensorSpec, Training
 from idunno.runner.adapters.batches import by_column
 from idunno.runtimes.tabular.categories import Categories
@@ -99,7 +100,7 @@ class Restorer:
             return matrix
         each = [types.get(label, "float64") for label in labels]
         if len(set(each)) == 1 or isinstance(labels, range):
-            return _cast(matrix, np.result_type(*set(each)).name)
+            return _cast(matrix, type_name(np.result_type(*set(each))))
         return Frame(dict(zip(labels, map(_cast, matrix.T, each), strict=True)), len(matrix))
 
     def _types(self, given: Sequence[Name], origin: Origin) -> dict[Name, str]:
@@ -115,7 +116,7 @@ class Restorer:
 
 def _cast(cells: Any, type_: str) -> Any:
     """Other types than the readers' own are the input's, or those of model.toml."""
-    if not isinstance(cells, np.ndarray) or cells.dtype.name not in ("float64", "int64"):
+    if not isinstance(cells, np.ndarray) or type_name(cells.dtype) not in ("float64", "int64"):
         return cells
     target = np.dtype(type_)
     if target.kind != "f" and (target.itemsize > 2 or np.isnan(cells).any()):

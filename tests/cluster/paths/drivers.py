@@ -68,7 +68,10 @@ class Paths:
         """Score the table as a dataset of one file. Returns the path of the only part."""
         source, output = (Path(tempfile.mkdtemp(dir=self.folder)) for _ in range(2))
         (case.keyed_rows if keep else case.rows).to_parquet(source / "rows.parquet")
-        job = self.client.infer(target, f"file://{source}/", output=f"file://{output}/", keep=keep, format=format)
+        size = len(case.rows)  # else the measured cost of a row decides how the file is split
+        job = self.client.infer(
+            target, f"file://{source}/", output=f"file://{output}/", keep=keep, format=format, batch_size=size
+        )
         assert job.wait().state == "success", job.report()
         (part,) = output.glob("rows.*")
         return part

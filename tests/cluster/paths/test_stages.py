@@ -126,3 +126,5 @@ def test_infinity_in_a_list_of_objects_is_saved_and_null_in_json(client, tmp_pat
     client.infer("last", f"file://{tmp_path}/in/", output=f"file://{tmp_path}/out/").wait()
     for table in (client.infer("last", ROWS, columnar=True).to_arrow(), pq.read_table(tmp_path / "out")):
         assert table["ratio"].to_pylist() == [inf, 1.0, None, -inf, inf, 1.0]
+    alone = client.infer("records", ROWS, columnar=True).to_arrow()  # a model's own lists are stored as plain JSON
+    assert alone["ratio"].to_pylist() == [None, 1.0, None, None, None, 1.0]
