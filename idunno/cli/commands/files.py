@@ -9,6 +9,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
@@ -119,7 +120,6 @@ def _warn_degraded(response: PutResponse) -> None:
 
 
 def _put_folder(local: str, name: str, write_quorum: int | None, *, listed: bool, skip: bool) -> None:
-    from idunno.base.errors import InvalidArgument
     from idunno.client.files.local_folder import scan_folder
 
     began = time.monotonic()
@@ -191,7 +191,6 @@ def get(name: str, local: str, version: int | None, as_of: int | None) -> None:
         return
     _check_output(name, local)
     began = time.monotonic()
-    from idunno.base.errors import NotFound
 
     async def body(cluster: Cluster) -> Any:
         target = sys.stdout.buffer if local == STREAM else local
@@ -334,8 +333,6 @@ def delete(name: str, yes: bool) -> None:
 
     For a day, `idunno trash restore NAME` brings them back, unless the disks need the space.
     """
-    from idunno.base.errors import NotFound
-
     if name.endswith("/"):
         _delete_folder(name, asks=not yes and can_ask())
         return
@@ -354,8 +351,6 @@ def delete(name: str, yes: bool) -> None:
 
 
 def _delete_folder(name: str, *, asks: bool) -> None:
-    from idunno.base.errors import Conflict
-
     if asks and (files := len(work(lambda cluster: cluster.ls(name)))) > ASK_FILES:
         agree(f"Delete {files:,} files below {name}?")
 

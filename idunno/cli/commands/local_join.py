@@ -2,6 +2,7 @@
 # the user needs neither an address nor a token.
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 from pathlib import Path
@@ -10,6 +11,8 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, Unavailable
+from idunno.cli.common import running
+from idunno.node.directory.config import parse_address
 
 TOKEN_S: Final = 600.0
 """How long the token is valid. It is used at once."""
@@ -30,9 +33,6 @@ def find_local_node(where: str | None, timeout_s: float | None) -> LocalNode:
 
     Raises IdunnoError.
     """
-    import asyncio
-
-    from idunno.cli.common import running
 
     async def ask() -> LocalNode:
         async with await running.connect(where or str(_running()), timeout_s) as cluster:
@@ -46,9 +46,6 @@ def find_local_node(where: str | None, timeout_s: float | None) -> LocalNode:
 
 def end_token(where: str | None, beside: LocalNode) -> None:
     """Revoke the token that the new node has used. Otherwise others could use it for TOKEN_S."""
-    import asyncio
-
-    from idunno.cli.common import running
 
     async def revoke() -> None:
         async with await running.connect(where or str(_running()), END_S) as cluster:
@@ -83,8 +80,6 @@ def _running() -> Path:
 
 def free_address(member: str) -> str:
     """This machine as `member` (HOST:PORT) sees it, with a free port. Raises Unavailable."""
-    from idunno.node.directory.config import parse_address
-
     try:
         family, _, _, _, address = socket.getaddrinfo(*parse_address(member), type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, socket.SOCK_DGRAM) as probe:

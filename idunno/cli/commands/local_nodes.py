@@ -12,6 +12,8 @@ from urllib.parse import urlsplit
 
 import click
 
+from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.text import document_text
 from idunno.cli.common import render, running
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings, stated
 from idunno.cli.common.running import agree, can_ask, note, result, usage
@@ -216,7 +218,6 @@ def up(
 @click.option("--yes", is_flag=True, help="Do not ask before deleting.")
 def down(directory: str | None, purge: bool, yes: bool) -> None:
     """Stop the cluster of this machine. Its data stays, and `idunno up` starts it again."""
-    from idunno.base.errors import Conflict
     from idunno.node.admin import up_and_down
     from idunno.node.directory.holder import ELSEWHERE
 
@@ -232,7 +233,6 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
 
 def _purged(where: Path, *, named: bool, yes: bool) -> str:
     """Ask the user to agree to a purge. Returns what it deletes. Raises InvalidArgument, Exit."""
-    from idunno.base.errors import InvalidArgument
     from idunno.node.admin.purge import content
 
     found = content(where)
@@ -376,8 +376,6 @@ def join(
 
 
 def _read_token() -> str:
-    from idunno.base.text import document_text
-
     if sys.stdin.isatty():
         return str(click.prompt("token", hide_input=True, err=True))
     try:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import Conflict, IdunnoError
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import NODE, Section, Until, command, settings
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
@@ -208,8 +208,6 @@ async def _check_files(cluster: Cluster, name: str) -> None:
     """Raises Conflict if a node that is down may have the last copy of a file."""
     import asyncio
 
-    from idunno.base.errors import Conflict
-
     loop = asyncio.get_running_loop()
     end_s = loop.time() + REPORTED_S
     while (found := await cluster.repair()).recovering:  # until then the scheduler reports nothing as lost
@@ -302,8 +300,6 @@ def upgrade(*, check: bool) -> None:
 
     result(response, show)
     if not response.ready:
-        from idunno.base.errors import Conflict
-
         raise Conflict(response.why)
 
 

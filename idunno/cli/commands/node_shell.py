@@ -15,6 +15,7 @@ import click
 
 from idunno.base.errors import IdunnoError, Unavailable
 from idunno.cli.common.running import note, run
+from idunno.node.services import announcements
 
 START_S: Final = 30.0
 """How long to wait for the node's first response. If replaying a long log takes longer, the prompt
@@ -33,7 +34,6 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
     from idunno.node.directory.config import load_config
     from idunno.node.directory.identity import DirectoryLock, load_identity
     from idunno.node.members.self_fencing import has_left, left_message
-    from idunno.node.services import announcements
 
     identity, config = load_identity(directory), load_config(directory)
     free = DirectoryLock(directory)
@@ -80,8 +80,6 @@ def _check(directory: Path, process: subprocess.Popen[bytes]) -> None:
 
 
 def _stop(name: str, process: subprocess.Popen[bytes], say: Callable[[str], None], stop_s: float) -> None:
-    from idunno.node.services import announcements
-
     assert process.stdin is not None
     process.stdin.close()
     if process.poll() is not None:

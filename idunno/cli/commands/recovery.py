@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from idunno.base.errors import InvalidArgument
+from idunno.base.os_errors import naming
 from idunno.base.text import some_of
 from idunno.cli.commands.tokens_and_users import key_command
 from idunno.cli.common import render
@@ -93,8 +95,6 @@ def recover(
 
 
 def _asked(prompt: str) -> bool:
-    from idunno.base.errors import InvalidArgument
-
     if not can_ask():
         raise InvalidArgument("there is no terminal to confirm: check with --dry-run, then give --yes")
     return click.confirm(prompt, err=True)
@@ -284,7 +284,6 @@ def _opened(source: str, allow_missing: bool) -> Iterator[tuple[Path, BlockSourc
     import asyncio
     import tempfile
 
-    from idunno.base.os_errors import naming
     from idunno.client.admin.archive import find_archive, open_archive
     from idunno.client.connection.locate import expanded
     from idunno.node.admin.restore_blocks import BlockSource

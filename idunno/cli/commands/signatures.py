@@ -3,36 +3,34 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
+from msgspec.structs import asdict
 
+from idunno.base.errors import NotFound
+from idunno.base.ids import APPLICATION_PREFIX
+from idunno.cli.commands.applications import show_application
 from idunno.cli.common import render
+from idunno.cli.common.quorum import with_quorum
 from idunno.cli.common.running import result, work
 from idunno.cli.common.web_urls import web_urls
+from idunno.client.api import Cluster
+from idunno.client.serving.signatures import HOW_TO_MERGE, ModelSignature, could_merge, parts_of
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
 from idunno.features.drift import cli as drift
+from idunno.features.execution.api import ModelParts
+from idunno.features.gpus.core.findings import described
 from idunno.models.batching import Mode
-from idunno.models.signature import COMPILED, DEFAULT, IMAGE, call_timeout_s
-
-if TYPE_CHECKING:
-    from idunno.client.api import Cluster
-    from idunno.client.serving.signatures import ModelSignature
-    from idunno.features.execution.api import ModelParts
-    from idunno.models.signature import ImagePreprocessing, TensorSpec
+from idunno.models.hosted.needs import CPU, Needs
+from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
 
 NAMES_SHOWN: Final = 8
 """The number of column names or labels shown. `--json` has all of them."""
 
 
 def show_signature(model: str, *, as_toml: bool) -> None:
-    from idunno.base.errors import NotFound
-    from idunno.base.ids import APPLICATION_PREFIX
-    from idunno.cli.commands.applications import show_application
-    from idunno.cli.common.quorum import with_quorum
-    from idunno.client.serving.signatures import parts_of
-
     application = model.removeprefix(APPLICATION_PREFIX) or model
 
     async def body(cluster: Cluster) -> tuple[object, str] | None:
@@ -74,8 +72,6 @@ def show_signature(model: str, *, as_toml: bool) -> None:
 
 def _json(found: ModelSignature) -> dict[str, Any]:
     """All fields, those with default values too."""
-    from msgspec.structs import asdict
-
     parts = asdict(found)
     order = ("model", "version", "state", "kind", "inputs", "outputs", "batched", "why", "versions")
     document = {name: parts.pop(name) for name in order} | parts
@@ -86,8 +82,6 @@ def _json(found: ModelSignature) -> dict[str, Any]:
 
 
 def _owners_and_deployers(found: ModelSignature) -> Iterator[str]:
-    from idunno.models.hosted.needs import Needs
-
     if found.owner:
         shared = f", shared with {', '.join(found.co_owners)}" if found.co_owners else ""
         yield from ("owner", f"  {found.owner}{shared}")
@@ -107,9 +101,6 @@ def _provisions(found: ModelSignature) -> Iterator[str]:
 
 
 def _devices(found: ModelSignature) -> Iterator[str]:
-    from idunno.features.gpus.core.findings import described
-    from idunno.models.hosted.needs import CPU
-
     if found.device == CPU:
         return
     yield "device: gpu (experimental)"
@@ -126,8 +117,6 @@ def _devices(found: ModelSignature) -> Iterator[str]:
 
 def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: ModelParts | None) -> Iterator[str]:
     """`mismatched`: the workers that have turned off the model's compiled form."""
-    from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
-
     yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from idunno.base.errors import WHEN_FULL, Conflict, NotFound
 from idunno.cli.common import render
 from idunno.cli.common.options import ANY, NODE, PREFIX, Count, Duration, Section, command, group
 from idunno.cli.common.running import can_ask, note, result, usage, work
@@ -73,8 +74,6 @@ def trash_ls(prefix: str) -> None:
 @click.argument("name", type=ANY)
 def trash_restore(name: str) -> None:
     """Restore all versions of NAME; NAME/ restores every file below it."""
-    from idunno.base.errors import NotFound
-
     if name.endswith("/"):
         _restore_folder(name)
         return
@@ -94,7 +93,6 @@ def trash_restore(name: str) -> None:
 
 
 def _restore_folder(name: str) -> None:
-    from idunno.base.errors import Conflict
 
     async def body(cluster: Cluster) -> FolderRestored:
         with render.bar(name) as progress:
@@ -137,8 +135,6 @@ def trash_empty(prefix: str | None) -> None:
 def repair() -> None:
     """Show which blocks lack copies, how much is still to be copied, about how long that takes, and
     each node's disk."""
-    from idunno.base.errors import WHEN_FULL
-
     response = work(lambda cluster: cluster.repair())
 
     def show() -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from idunno.base.errors import PermissionDenied
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Count, Section, command, stated
 from idunno.cli.common.running import note, result, usage, work
@@ -95,8 +96,6 @@ def _counts(found: Feedback) -> Iterator[str]:
 
 async def if_allowed(cluster: Cluster, model: str) -> Accuracy | None:
     """None if the model is not tracked, or the caller lacks permission."""
-    from idunno.base.errors import PermissionDenied
-
     try:
         found = await cluster.accuracy(model)
     except PermissionDenied:

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from idunno.base.errors import InvalidArgument
+
 if TYPE_CHECKING:
     from idunno.scheduler.api.canary import CanaryReport
 
@@ -16,7 +18,6 @@ def check_rule(ctx: click.Context, param: click.Parameter, text: str | None) -> 
     """The rule with its defaults written out."""
     if text is None or text == NO_RULE:
         return text
-    from idunno.base.errors import InvalidArgument
     from idunno.features.canary.core import rules
 
     try:

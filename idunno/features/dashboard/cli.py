@@ -6,6 +6,7 @@ from typing import Final
 
 import click
 
+from idunno.base.errors import IdunnoError
 from idunno.cli.common import running
 from idunno.cli.common.options import Section, command
 from idunno.cli.common.running import note, result, work
@@ -34,8 +35,6 @@ def dashboard(sign_out: bool) -> None:
 def link_of(directory: Path) -> str:
     """The dashboard link of the cluster just started in `directory`; "" if there is none."""
     import asyncio
-
-    from idunno.base.errors import IdunnoError
 
     async def ask() -> str:
         async with await running.connect(str(directory), LINK_S) as cluster:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from idunno.base.errors import PermissionDenied
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Count, Section, command
 from idunno.cli.common.running import note, result, usage, work
@@ -55,8 +56,6 @@ def drift(
 
 async def if_allowed(cluster: Cluster, model: str) -> Drift | None:
     """None if the caller lacks permission."""
-    from idunno.base.errors import PermissionDenied
-
     try:
         return await cluster.drift(model)
     except PermissionDenied:
