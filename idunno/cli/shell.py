@@ -9,7 +9,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import shlex
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -22,7 +21,7 @@ import click
 from idunno.base.errors import IdunnoError
 from idunno.cli.common import running
 from idunno.cli.common.options import Named, brief_help, settings
-from idunno.cli.common.running import DONE, USAGE, note, report, run
+from idunno.cli.common.running import DONE, USAGE, home_directory, note, report, run
 
 if TYPE_CHECKING:
     from prompt_toolkit.history import History
@@ -155,9 +154,7 @@ def _history_file() -> Path:
 
     Raises OSError, and InvalidArgument if the user has no home directory.
     """
-    from idunno.client.connection.locate import home
-
-    at_home = home(os.environ)
+    at_home = home_directory()
     at_home.mkdir(mode=0o700, parents=True, exist_ok=True)
     history = at_home / "history"
     history.touch(mode=0o600)

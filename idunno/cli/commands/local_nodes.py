@@ -16,7 +16,7 @@ from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.text import document_text
 from idunno.cli.common import render, running
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings, stated
-from idunno.cli.common.running import agree, can_ask, note, result, usage
+from idunno.cli.common.running import agree, can_ask, full_path, home_directory, named_cluster, note, result, usage
 from idunno.features.dashboard import cli as dashboard
 
 new_directory_option: Final = click.option(
@@ -76,36 +76,27 @@ def _report_existing(directory: Path, token: str | None = None) -> bool:
     return found is not None
 
 
-def _home() -> Path:
-    from idunno.client.connection.locate import home
-
-    return home(os.environ)
-
-
 def local_directory(given: str | None) -> Path:
     """The directory for `up` or `down`: --dir, or else the cluster that all other commands use.
 
     Raises UsageError if that is an address.
     """
-    from idunno.client.connection.locate import expanded
-
     if given is not None:
-        return expanded(given).absolute()
-    written = settings().cluster
-    chosen = written or os.environ.get("IDUNNO_CLUSTER") or str(_home() / "local")
-    path = expanded(chosen).absolute()
+        return full_path(given)
+    chosen = named_cluster() or str(home_directory() / "local")
+    path = full_path(chosen)
     if not path.is_dir() and re.fullmatch(r"[^/]*:[0-9]+", chosen):
-        named = f"--cluster {chosen}" if written else f"$IDUNNO_CLUSTER is {chosen}, which"
+        named = f"--cluster {chosen}" if settings().cluster else f"$IDUNNO_CLUSTER is {chosen}, which"
         raise usage(f"{named} is an address; a cluster on this machine is a directory: name it with --dir")
     return path
 
 
 def _how_to_reach(path: Path) -> str:
     """What to type so that commands without --cluster find the cluster in `path`; "" if they do."""
-    from idunno.client.connection.locate import expanded, export_line, remember
+    from idunno.client.connection.locate import export_line, remember
 
-    at_home = _home()
-    if expanded(os.environ.get("IDUNNO_CLUSTER") or at_home / "local").absolute() == path:
+    at_home = home_directory()
+    if full_path(os.environ.get("IDUNNO_CLUSTER") or at_home / "local") == path:
         return ""
     with suppress(OSError):  # a home that cannot be written to: only a hint in later errors is lost
         remember(at_home, path)
@@ -341,7 +332,6 @@ def join(
     needs a token.
     """
     from idunno.cli.commands.local_join import end_token, find_local_node, free_address
-    from idunno.client.connection.locate import expanded
     from idunno.node.admin import init_and_join, local_ports
 
     given = {key: value for key, value in options.items() if value}
@@ -352,8 +342,8 @@ def join(
     if token == "-":
         token = _read_token()
     path, beside = Path(directory).absolute(), None
-    where = address or settings().cluster or os.environ.get("IDUNNO_CLUSTER")
-    if address is None or expanded(address).is_dir():
+    where = address or named_cluster()
+    if address is None or full_path(address).is_dir():
         beside = find_local_node(where, settings().timeout_s)
         address, token = beside.address, token or beside.token
     if token is None:

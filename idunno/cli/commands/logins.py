@@ -9,7 +9,7 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Section, command, settings
-from idunno.cli.common.running import note, result
+from idunno.cli.common.running import home_directory, note, result
 
 LOGIN_S: Final = 30.0
 """The timeout of `idunno login`, long enough for a leader election."""
@@ -29,9 +29,9 @@ def login(address: str, token: str, name: str | None) -> None:
     import asyncio
 
     from idunno.client.connection import dial
-    from idunno.client.connection.locate import default_login, home
+    from idunno.client.connection.locate import default_login
 
-    at_home = home(os.environ)
+    at_home = home_directory()
     about = asyncio.run(dial.login(address, token, name or _user_name(), at_home, settings().timeout_s or LOGIN_S))
     document = {"cluster": about.cluster, "name": about.name, "role": about.role, "address": about.address}
 
@@ -50,7 +50,7 @@ def logins() -> None:
     """List the clusters that you have logged in to."""
     from idunno.client.connection import locate
 
-    at_home = locate.home(os.environ)
+    at_home = home_directory()
     default = None if os.environ.get("IDUNNO_CLUSTER") else locate.default_login(at_home)
     rows = [
         {"address": one.address, "name": one.name, "role": one.role, "cluster": one.cluster, "default": one == default}
@@ -65,9 +65,8 @@ def logins() -> None:
 def logout(address: str) -> None:
     """Delete your certificate and key for the cluster at HOST:PORT from this machine."""
     from idunno.client.connection import dial
-    from idunno.client.connection.locate import home
 
-    about = dial.logout(address, home(os.environ))
+    about = dial.logout(address, home_directory())
     document = {"cluster": about.cluster, "name": about.name, "address": about.address}
 
     def show() -> None:

@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import math
-import os
 import time
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
@@ -13,7 +12,16 @@ import click
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import NODE, Section, Until, command, settings
-from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.cli.common.running import (
+    agree,
+    can_ask,
+    full_path,
+    named_cluster,
+    note,
+    result,
+    usage,
+    work,
+)
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -176,10 +184,8 @@ def _status_page(response: StatusResponse) -> None:
 def _names_one_node() -> bool:
     """Whether WHERE is the directory of one node. Otherwise "the node of WHERE" would be whichever
     node responds first."""
-    from idunno.client.connection.locate import expanded
-
-    where = settings().cluster or os.environ.get("IDUNNO_CLUSTER", "")
-    return bool(where) and (expanded(where) / "node.toml").exists()
+    where = named_cluster()
+    return bool(where) and (full_path(where) / "node.toml").exists()
 
 
 @command("leave", section=Section.CLUSTER, brief="decommission a node", example="idunno leave n3")

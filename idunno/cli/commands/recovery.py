@@ -20,7 +20,18 @@ from idunno.base.text import some_of
 from idunno.cli.commands.tokens_and_users import key_command
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, TEXT, Section, command, settings
-from idunno.cli.common.running import can_ask, decline, note, protect_inputs, result, usage, work
+from idunno.cli.common.running import (
+    can_ask,
+    decline,
+    full_path,
+    home_directory,
+    named_cluster,
+    note,
+    protect_inputs,
+    result,
+    usage,
+    work,
+)
 
 if TYPE_CHECKING:
     from idunno.node.admin.recover import Report
@@ -71,10 +82,9 @@ def recover(
 
     The newest log is used, and blocks stay in place. Other nodes rejoin with `idunno join --adopt`.
     """
-    from idunno.client.connection.locate import expanded
     from idunno.node.admin.recover import recover as make
 
-    paths = [expanded(directory).absolute() for directory in (*directories, *more)]
+    paths = [full_path(directory) for directory in (*directories, *more)]
 
     def agree(report: Report) -> bool:
         if not settings().json:
@@ -263,12 +273,11 @@ def restore(
     snapshots/NAME. If it is a file with only the metadata, nodes that join with
     `idunno join --adopt` supply the blocks.
     """
-    from idunno.client.connection.locate import expanded
     from idunno.node.admin.restore import restore as make
 
     if listen is None and name is not None:
         raise usage("--name goes with --listen: it names a new node")
-    paths = [expanded(directory).absolute() for directory in directories] or ([] if listen else _all_nodes())
+    paths = [full_path(directory) for directory in directories] or ([] if listen else _all_nodes())
     if listen is not None and len(paths) != 1:
         raise usage("--listen makes one new node: give its directory with --dir")
     passphrase = _passphrase(with_keys, passphrase_file, confirm=False)
@@ -312,11 +321,10 @@ def _new_node(listen: str | None, name: str | None) -> NodeConfig | None:
 
 def _all_nodes() -> list[Path]:
     """The directories of all nodes in WHERE."""
-    from idunno.client.connection.locate import expanded, home
     from idunno.node.admin.up_directory import existing_nodes
 
-    where = settings().cluster or os.environ.get("IDUNNO_CLUSTER") or str(home(os.environ) / "local")
-    path = expanded(where).absolute()
+    where = named_cluster() or str(home_directory() / "local")
+    path = full_path(where)
     if not path.is_dir():
         raise usage(
             f"there is no stopped cluster in {where}: make an empty one with `idunno up` and `idunno down`, "

@@ -8,7 +8,7 @@ import click
 
 from idunno.cli.commands.local_nodes import local_directory
 from idunno.cli.common.options import LOCAL, TEXT, Section, group, together
-from idunno.cli.common.running import note, result
+from idunno.cli.common.running import full_path, note, result
 
 _options = together(
     click.option(
@@ -29,11 +29,10 @@ _options = together(
 
 def _place(system: bool | None, units: str | None) -> tuple[bool, Path, str]:
     """Whether the units are the system's, their folder, and the command that manages them."""
-    from idunno.client.connection.locate import expanded
     from idunno.node.admin.systemd_units import usual_folder
 
     system = os.geteuid() == 0 if system is None else system
-    folder = usual_folder(system=system) if units is None else expanded(units).absolute()
+    folder = usual_folder(system=system) if units is None else full_path(units)
     return system, folder, "systemctl" if system else "systemctl --user"
 
 

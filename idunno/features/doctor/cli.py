@@ -12,8 +12,8 @@ import click
 
 from idunno.base.errors import IdunnoError, Incompatible, PermissionDenied
 from idunno.cli.common import attention, render
-from idunno.cli.common.options import Section, command, settings
-from idunno.cli.common.running import result, work
+from idunno.cli.common.options import Section, command
+from idunno.cli.common.running import full_path, home_directory, named_cluster, result, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -73,9 +73,7 @@ def doctor() -> None:
 
 def _directory() -> Path | None:
     """The directory of WHERE, if it has nodes."""
-    from idunno.client.connection.locate import expanded, home
-
-    path = expanded(settings().cluster or os.environ.get("IDUNNO_CLUSTER") or home(os.environ) / "local").absolute()
+    path = full_path(named_cluster() or home_directory() / "local")
     return path if any(os.path.exists(path / name) for name in ("node.toml", "identity.json", "cluster.json")) else None
 
 
