@@ -19,7 +19,9 @@ from rich.progress import (
 from rich.text import Text
 
 
-class _Bar(Progress):
+class Bar(Progress):
+    """A progress bar that is shown."""
+
     line = ""
 
     def get_renderables(self) -> Iterable[RenderableType]:
@@ -28,9 +30,12 @@ class _Bar(Progress):
             yield Text(self.line, no_wrap=False, overflow="fold")
 
     def __call__(self, done: int, total: int) -> None:
+        """`total` is 0 when it is unknown."""
         self.update(self.task_ids[0], completed=done, total=total or None)
 
     def phase(self, what: str) -> Callable[[int, int], None]:
+        """The progress of one part of the work. Its first call restarts the bar under this name."""
+
         def show(done: int, total: int) -> None:
             if self.tasks[0].description != what:
                 self.reset(self.task_ids[0], description=what)
@@ -39,17 +44,18 @@ class _Bar(Progress):
         return show
 
     def below(self, text: str) -> None:
+        """Show this line below the bar from now on; "" for none."""
         self.line = text
 
 
 @contextlib.contextmanager
-def drawn(what: str, *, in_bytes: bool, with_counts: bool = True) -> Iterator[_Bar]:
+def drawn(what: str, *, in_bytes: bool, with_counts: bool = True) -> Iterator[Bar]:
     """Show a progress bar on standard error while the block runs."""
     counts: list[ProgressColumn] = [DownloadColumn(), TransferSpeedColumn()] if in_bytes else [MofNCompleteColumn()]
     times: list[ProgressColumn] = [TimeElapsedColumn(), TimeRemainingColumn()]
     numbers = [*counts, *times] if with_counts else [TimeElapsedColumn()]
     columns = [TextColumn("{task.description}", markup=False), BarColumn(), *numbers]
     # Only the terminal may wrap a note, which may have a command or code to paste.
-    with _Bar(*columns, console=Console(stderr=True, soft_wrap=True), transient=True) as bar:
+    with Bar(*columns, console=Console(stderr=True, soft_wrap=True), transient=True) as bar:
         bar.add_task(what, total=None)
         yield bar

@@ -12,13 +12,14 @@ import re
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import click
 
 from idunno.base.text import escaped
 
 if TYPE_CHECKING:
+    from idunno.cli.common.bar import Bar as Bar
     from idunno.client.serving.signatures import ModelSignature
     from idunno.features.streams.api import StreamInfo
     from idunno.scheduler.api.calls import ModelInfo, WorkerRow
@@ -203,22 +204,6 @@ def size(count: int) -> str:
         if value < 999.95:  # a larger value would be written as 1000.0
             return f"{value:.1f} {unit}"
     return f"{value / 1000:.1f} TB"
-
-
-class Bar(Protocol):
-    """A progress bar that is shown."""
-
-    def __call__(self, done: int, total: int) -> None:
-        """`total` is 0 when it is unknown."""
-        ...
-
-    def phase(self, what: str) -> Callable[[int, int], None]:
-        """The progress of one part of the work. Its first call restarts the bar under this name."""
-        ...
-
-    def below(self, text: str) -> None:
-        """Show this line below the bar from now on; "" for none."""
-        ...
 
 
 @contextlib.contextmanager
