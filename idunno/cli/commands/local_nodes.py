@@ -15,18 +15,12 @@ import click
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.text import document_text
 from idunno.cli.common import render, running
-from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings, stated
+from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings, stated, together
 from idunno.cli.common.running import agree, can_ask, full_path, home_directory, named_cluster, note, result, usage
 from idunno.features.dashboard import cli as dashboard
 
 new_directory_option: Final = click.option(
     "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
-)
-name_option: Final = click.option(
-    "--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]"
-)
-advertise_option: Final = click.option(
-    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen."
 )
 
 
@@ -37,17 +31,6 @@ def _labels(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) 
     return ", ".join(checked_labels(",".join(given)))
 
 
-label_option: Final = click.option(
-    "--label",
-    "labels",
-    type=TEXT,
-    multiple=True,
-    callback=_labels,
-    metavar="LABEL",
-    help="A word or KEY=VALUE that models may require. May be repeated.",
-)
-
-
 def _zone(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
     """The roster would refuse the node only once its directory exists."""
     if given and (len(given) > 63 or not given.isprintable()):
@@ -55,14 +38,28 @@ def _zone(ctx: click.Context, param: click.Parameter, given: str | None) -> str 
     return given
 
 
-zone_option: Final = click.option(
-    "--zone", callback=_zone, metavar="ZONE", help="The node's failure domain, such as a room or rack."
-)
-http_option: Final = click.option(
-    "--http", type=TEXT, metavar="HOST:PORT", help="Where to serve HTTP, as in node.toml. [default: on loopback]"
-)
-exist_ok_option: Final = click.option(
-    "--exist-ok", is_flag=True, help="If DIR already has a node, succeed and change nothing."
+new_node_options: Final = together(
+    click.option("--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]"),
+    click.option(
+        "--advertise",
+        type=TEXT,
+        metavar="HOST:PORT",
+        help="The address that other nodes use, if it differs from --listen.",
+    ),
+    click.option(
+        "--label",
+        "labels",
+        type=TEXT,
+        multiple=True,
+        callback=_labels,
+        metavar="LABEL",
+        help="A word or KEY=VALUE that models may require. May be repeated.",
+    ),
+    click.option("--zone", callback=_zone, metavar="ZONE", help="The node's failure domain, such as a room or rack."),
+    click.option(
+        "--http", type=TEXT, metavar="HOST:PORT", help="Where to serve HTTP, as in node.toml. [default: on loopback]"
+    ),
+    click.option("--exist-ok", is_flag=True, help="If DIR already has a node, succeed and change nothing."),
 )
 
 
@@ -135,14 +132,7 @@ def _how_to_reach(path: Path) -> str:
     "--models", type=LOCAL, metavar="DIR", help="Deploy the models in DIR, and watch it for new or changed ones."
 )
 def up(
-    nodes: int | None,
-    directory: str | None,
-    port: int | None,
-    http: int | None,
-    serve: tuple[str, ...],
-    labels: tuple[str, ...],
-    restart: bool,
-    models: str | None,
+    nodes: int | None, directory: str | None, port: int | None, http: int | None, models: str | None, **options: Any
 ) -> None:
     """Start a cluster on this machine, or those of its nodes that are not running, and wait until
     it is ready.
@@ -154,9 +144,7 @@ def up(
 
     path = local_directory(directory)
     folder = None if models is None else model_folder.checked(models, path)
-    response = up_and_down.up(
-        path, nodes, port, http, restart=restart, serve=serve, labels=labels, timeout_s=settings().timeout_s
-    )
+    response = up_and_down.up(path, nodes, port, http, timeout_s=settings().timeout_s, **options)
     if folder is not None:
         response["models"] = model_folder.deploy_folder(path, folder)
     first = next((member["name"] for member in response["members"] if member["http"]), "")
@@ -263,12 +251,7 @@ def _stopped(response: dict[str, Any], where: Path, what: str) -> str:
 @click.option(
     "--listen", required=True, type=TEXT, metavar="HOST:PORT", help="The address to listen on, for TCP and UDP."
 )
-@name_option
-@advertise_option
-@label_option
-@zone_option
-@http_option
-@exist_ok_option
+@new_node_options
 def init(
     directory: str, listen: str, name: str | None, advertise: str | None, exist_ok: bool, **options: str | None
 ) -> None:
@@ -305,12 +288,7 @@ def init(
 @click.option(
     "--listen", type=TEXT, metavar="HOST:PORT", help="The address to listen on, for TCP and UDP. [default: a free port]"
 )
-@name_option
-@advertise_option
-@label_option
-@zone_option
-@http_option
-@exist_ok_option
+@new_node_options
 @click.option(
     "--adopt", is_flag=True, help="Reuse DIR, a stopped node of another cluster, and keep its blocks and settings."
 )

@@ -44,9 +44,8 @@ def predict(
     no_stream: bool,
     output: str | None,
     format: str | None,
-    column: str,
-    params: dict[str, Any],
     no_escape_formulas: bool,
+    **options: Any,
 ) -> None:
     """Send one request to MODEL, or to an application, and print one output on each line.
 
@@ -65,7 +64,7 @@ def predict(
     began = time.monotonic()
     on_chunk = None if no_stream or settings().json or target is not None else chunks.print
     try:
-        found = work(lambda cluster: cluster.predict(model, given, on_chunk=on_chunk, params=params, column=column))
+        found = work(lambda cluster: cluster.predict(model, given, on_chunk=on_chunk, **options))
     finally:
         chunks.end_line()
     if found.request:
