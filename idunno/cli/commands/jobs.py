@@ -507,17 +507,16 @@ async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> Finis
     if (known := await cluster.job(job)).dataset is not None:
         return await datasets.follow(cluster, known.job)
     stdout = sys.stdout.buffer
-    if not as_array:
+    if as_array:
+        before = b"["
+        why = WaitReason()
+        async with aclosing(cluster.result_lines(job, lambda info: _report(why, info))) as lines:
+            async for line in lines:
+                stdout.write(before + line.rstrip(b"\n"))
+                before = b",\n"
+        stdout.write(b"]\n" if before != b"[" else b"[]\n")
+    else:
         await _copy_results(cluster, job, stdout)
-        stdout.flush()
-        return await cluster.wait(job)
-    before = b"["
-    why = WaitReason()
-    async with aclosing(cluster.result_lines(job, lambda info: _report(why, info))) as lines:
-        async for line in lines:
-            stdout.write(before + line.rstrip(b"\n"))
-            before = b",\n"
-    stdout.write(b"]\n" if before != b"[" else b"[]\n")
     stdout.flush()
     return await cluster.wait(job)
 

@@ -156,16 +156,9 @@ def _status_page(response: StatusResponse) -> None:
         ("queue", counts(response.queue)),
         ("rates", ", ".join(f"{model} {rate:.1f}/s" for model, rate in response.rates.items()) or "none"),
     ]
-    behind = {name: entries for name, entries in response.lag.items() if entries}
+    behind = [f"{name} by {render.counted(lag, 'entry', 'entries')}" for name, lag in response.lag.items() if lag]
     if behind:
-        lines.append(
-            (
-                "behind",
-                ", ".join(
-                    f"{name} by {render.counted(entries, 'entry', 'entries')}" for name, entries in behind.items()
-                ),
-            )
-        )
+        lines.append(("behind", behind))
     lines.extend(("waiting", f"jobs of {model}: {why}") for model, why in response.jobs_wait.items())
     lines.extend(("stream", render.stream_state(one)) for one in response.streams)
     if response.paused:

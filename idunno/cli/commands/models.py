@@ -455,13 +455,8 @@ def times(model: str) -> None:
     """Show the seconds that MODEL takes per row: mean, standard deviation and percentiles."""
     response = work(lambda cluster: cluster.times(model))
     names = ("mean", "std", "median", "p90", "p95", "p99")
-    result(
-        response,
-        lambda: render.table(
-            ["model", "count", *names],
-            [(response.model, response.count, *(f"{getattr(response, name):.6f}" for name in names))],
-        ),
-    )
+    row = [response.model, response.count, *(f"{getattr(response, name):.6f}" for name in names)]
+    result(response, lambda: render.table(["model", "count", *names], [row]))
 
 
 @command("batch-size", section=Section.MODELS, brief="set the rows per task", example="idunno batch-size digits 64")

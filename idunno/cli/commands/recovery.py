@@ -36,7 +36,6 @@ from idunno.cli.common.running import (
 if TYPE_CHECKING:
     from idunno.node.admin.recover import Report
     from idunno.node.admin.restore_blocks import BlockSource
-    from idunno.node.directory.config import NodeConfig
 
 SHOWN_MAX = 20
 """How many lost versions are shown to the user. --json has all of them."""
@@ -94,20 +93,16 @@ def recover(
                     f"whoever logs in first as {some_of(report.owners, SHOWN_MAX)} gets all that the name owns; "
                     "--reserve-names keeps these names for their users"
                 )
-        return not dry_run and (
-            yes or _asked(f"make a new cluster of {render.counted(len(report.survivors), 'node')}?")
-        )
+        if dry_run or yes:
+            return not dry_run
+        if not can_ask():
+            raise InvalidArgument("there is no terminal to confirm: check with --dry-run, then give --yes")
+        return click.confirm(f"make a new cluster of {render.counted(len(report.survivors), 'node')}?", err=True)
 
     response = make(paths, agree, again=again, reserve_names=reserve_names)
     if not response["recovered"] and not dry_run:
         decline()
     result(response, lambda: _done(response))
-
-
-def _asked(prompt: str) -> bool:
-    if not can_ask():
-        raise InvalidArgument("there is no terminal to confirm: check with --dry-run, then give --yes")
-    return click.confirm(prompt, err=True)
 
 
 def _show(report: Report) -> None:
@@ -273,7 +268,9 @@ def restore(
     snapshots/NAME. If it is a file with only the metadata, nodes that join with
     `idunno join --adopt` supply the blocks.
     """
+    from idunno.node.admin.init_and_join import default_name
     from idunno.node.admin.restore import restore as make
+    from idunno.node.directory.config import NodeConfig
 
     if listen is None and name is not None:
         raise usage("--name goes with --listen: it names a new node")
@@ -281,7 +278,7 @@ def restore(
     if listen is not None and len(paths) != 1:
         raise usage("--listen makes one new node: give its directory with --dir")
     passphrase = _passphrase(with_keys, passphrase_file, confirm=False)
-    new = _new_node(listen, name)
+    new = None if listen is None else NodeConfig(name=name or default_name(listen), listen=listen)
     with _opened(file, allow_missing) as (path, blocks):
         response = make(path, paths, new=new, passphrase=passphrase, blocks=blocks)
     result(response, lambda: _restored(response))
@@ -308,15 +305,6 @@ def _opened(source: str, allow_missing: bool) -> Iterator[tuple[Path, BlockSourc
         with naming(path), open(path, "wb") as file:
             url = asyncio.run(archive.download_snapshot(name, file))
         yield path, BlockSource(url, archive.read_block, archive.block_url, allow_missing, bar)
-
-
-def _new_node(listen: str | None, name: str | None) -> NodeConfig | None:
-    if listen is None:
-        return None
-    from idunno.node.admin.init_and_join import default_name
-    from idunno.node.directory.config import NodeConfig
-
-    return NodeConfig(name=name or default_name(listen), listen=listen)
 
 
 def _all_nodes() -> list[Path]:

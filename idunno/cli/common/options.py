@@ -174,7 +174,16 @@ class Text(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot su
         self._empty = empty
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        text = sendable(str(value), self, param, ctx)
+        """It is wrong usage if its bytes on the command line were not UTF-8, because everything is
+        sent as UTF-8."""
+        text = str(value)
+        try:
+            text.encode()
+        except UnicodeEncodeError as error:
+            byte = ord(text[error.start]) & 0xFF  # os.fsdecode keeps bytes that it cannot decode like this
+            self.fail(
+                f"{text[:40]!r} is not UTF-8: its character {error.start + 1} is the byte 0x{byte:02x}", param, ctx
+            )
         return text if self._empty else given(text, self, param, ctx)
 
 
@@ -208,17 +217,6 @@ class Count(click.IntRange):
         if number > COUNT_MAX:
             self.fail(f"{number} is more than {COUNT_MAX:,}", param, ctx)
         return number
-
-
-def sendable(text: str, kind: click.ParamType, param: click.Parameter | None, ctx: click.Context | None) -> str:  # type: ignore[type-arg]
-    """`text` itself. It is wrong usage if its bytes on the command line were not UTF-8, because
-    everything is sent as UTF-8."""
-    try:
-        text.encode()
-    except UnicodeEncodeError as error:
-        byte = ord(text[error.start]) & 0xFF  # os.fsdecode keeps bytes that it cannot decode like this
-        kind.fail(f"{text[:40]!r} is not UTF-8: its character {error.start + 1} is the byte 0x{byte:02x}", param, ctx)
-    return text
 
 
 def given(text: str, kind: click.ParamType, param: click.Parameter | None, ctx: click.Context | None) -> str:  # type: ignore[type-arg]
@@ -323,7 +321,6 @@ def brief_help(command: click.Command) -> str:
 
 def command(name: str, *, example: str, **attributes: Any) -> Callable[[F], Command]:
     """Define a command. `example` is a complete command line; see `Command` for the rest."""
-
     return click.command(name, cls=Command, example=example, **attributes)
 
 
