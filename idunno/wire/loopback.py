@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING
 
 from idunno.base.errors import ConnectionLost, DecodeError, IdunnoError
 from idunno.wire.calls import Peer
 from idunno.wire.client_session import Connection
 from idunno.wire.connection import Session
 from idunno.wire.frames import Frame, Kind
-
-if TYPE_CHECKING:
-    from idunno.wire.server import Server
+from idunno.wire.server import Server
 
 
 class LocalLink:
@@ -25,10 +22,10 @@ class LocalLink:
     in it."""
 
     paused = False
+    near: Session  # the session that uses this link
+    far: LocalLink
 
     def __init__(self) -> None:
-        self.near: Session | None = None  # the session that uses this link
-        self.far: LocalLink | None = None
         self._frames: deque[Frame] = deque()
         self._due = self._closed = False
 
@@ -52,8 +49,6 @@ class LocalLink:
             return
         self._deliver()
         self._closed = True
-        assert self.near is not None
-        assert self.far is not None
         self.near.lost(error or ConnectionLost("this node is stopping"))
         self.far.close(error)
 
@@ -62,8 +57,6 @@ class LocalLink:
 
     def _deliver(self) -> None:
         self._due = False
-        assert self.far is not None
-        assert self.far.near is not None
         try:
             for _ in range(len(self._frames)):
                 self.far.near.received(self._frames.popleft())

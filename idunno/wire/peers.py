@@ -167,9 +167,8 @@ class PeerPool:
                 )
 
         context = self._ssl_context()
-        if context is None:
-            return await connect_tcp(endpoint.host, endpoint.port, None, timeout_s=CONNECT_S)
-        return await connect_tcp(endpoint.host, endpoint.port, context, expect=expect, timeout_s=CONNECT_S)
+        check = None if context is None else expect
+        return await connect_tcp(endpoint.host, endpoint.port, context, expect=check, timeout_s=CONNECT_S)
 
     def tell(self, callbacks: list[Callable[[NodeId], None]], node: NodeId) -> None:
         if not self._closed:

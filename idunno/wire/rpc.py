@@ -10,6 +10,8 @@ import errno
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 from idunno.base.errors import Unauthenticated, Unavailable
@@ -37,72 +39,63 @@ async def connect_tcp(
     Raises Unavailable (no response in time), Unauthenticated (either side refused the other), or
     the error that the node sent.
     """
-    where = f"{host}:{port}"
 
     def admit(transport: asyncio.BaseTransport) -> None:
         connection.fingerprint = peer_fingerprint(transport)
         if expect is not None:
             expect(connection.fingerprint or b"")
 
-    connection = Connection(where, admit=admit)
-    wire = Wire(connection, FrameDecoder(), hold_reading=False)
+    connection = Connection(f"{host}:{port}", admit=admit)
     times: dict[str, Any] = {}
     if ssl_context is not None:
         times = {"ssl_handshake_timeout": timeout_s, "ssl_shutdown_timeout": CLOSE_S}
-    made = asyncio.get_running_loop().create_connection(lambda: wire, host, port, ssl=ssl_context, **times)
-    return await _connected(connection, wire, made, where, timeout_s)
+    create = partial(asyncio.get_running_loop().create_connection, host=host, port=port, ssl=ssl_context, **times)
+    return await _connected(connection, create, timeout_s)
 
 
 async def connect_unix(path: str, timeout_s: float) -> Connection:
     """A connection to the node whose Unix socket is at `path`, of any length. Raises as connect_tcp
     does."""
-    connection = Connection(path)
-    wire = Wire(connection, FrameDecoder(), hold_reading=False)
 
-    async def made() -> None:
+    async def create(protocol: Callable[[], Wire]) -> None:
         with short_path(path) as short:
-            await asyncio.get_running_loop().create_unix_connection(lambda: wire, short)
+            await asyncio.get_running_loop().create_unix_connection(protocol, short)
 
-    return await _connected(connection, wire, made(), path, timeout_s)
+    return await _connected(Connection(path), create, timeout_s)
 
 
 async def connect_socket(connected: socket.socket, where: str, timeout_s: float) -> Connection:
     """A connection over a socket that `Server.serve_socket` has the other end of. Raises as
     connect_tcp does."""
-    connection = Connection(where)
-    wire = Wire(connection, FrameDecoder(), hold_reading=False)
-    made = asyncio.get_running_loop().create_unix_connection(lambda: wire, sock=connected)
-    return await _connected(connection, wire, made, where, timeout_s)
+    create = partial(asyncio.get_running_loop().create_unix_connection, sock=connected)
+    return await _connected(Connection(where), create, timeout_s)
 
 
 async def _connected(
-    connection: Connection, wire: Wire, made: Awaitable[Any], where: str, timeout_s: float
+    connection: Connection, create: Callable[[Callable[[], Wire]], Awaitable[object]], timeout_s: float
 ) -> Connection:
+    where, wire = connection.label, Wire(connection, FrameDecoder(), hold_reading=False)
     try:
-        async with asyncio.timeout(timeout_s):
-            await made
-            await connection.ready()
+        with ExitStack() as on_failure:
+            on_failure.callback(wire.abort)
+            async with asyncio.timeout(timeout_s):
+                await create(lambda: wire)
+                await connection.ready()
+            on_failure.pop_all()
     except TimeoutError:
-        wire.abort()
         raise Unavailable(
             f"{where} did not respond within {timeout_s:g} s: is the node running and reachable?"
         ) from None
     except ssl.SSLError as error:
-        wire.abort()
         raise Unauthenticated(
             f"{where} is not a node of this cluster, or does not accept this certificate: {error.reason}"
         ) from None
     except OSError as error:
-        wire.abort()
         # With this cause the caller can tell two cases from silence: nothing listens there, or the
         # socket went with its node.
         cause = error if isinstance(error, (ConnectionRefusedError, FileNotFoundError)) else None
         step = "" if error.errno == errno.EMFILE else "; is the node running?"
         raise Unavailable(f"cannot reach {where}: {reason(error)}{step}") from cause
     except ValueError:  # a host with an empty or too long part, a path with a zero byte
-        wire.abort()
         raise Unavailable(f"cannot reach {where}: this is not a valid host name") from None
-    except BaseException:
-        wire.abort()
-        raise
     return connection

@@ -201,8 +201,10 @@ class Server:
                 channel.link.close()
         for one in self._local:
             one.link.close()
-        waiting = [asyncio.ensure_future(channel.link.gone()) for channel in channels if channel.link is not None]
-        waiting += [asyncio.ensure_future(_ended(task)) for task in tasks if not task.done()]
+        waiting: list[asyncio.Future[Any]] = [
+            asyncio.ensure_future(channel.link.gone()) for channel in channels if channel.link is not None
+        ]
+        waiting += [asyncio.ensure_future(asyncio.wait([task])) for task in tasks if not task.done()]
         if waiting:
             await asyncio.wait(waiting, timeout=CLOSE_S + 1)
         for future in waiting:
@@ -335,10 +337,6 @@ def _remove_stale_socket(path: str) -> None:
     with contextlib.suppress(FileNotFoundError):
         if stat.S_ISSOCK(os.stat(path).st_mode):
             os.unlink(path)
-
-
-async def _ended(task: asyncio.Task[None]) -> None:
-    await asyncio.wait([task])
 
 
 def peer_fingerprint(transport: asyncio.BaseTransport) -> bytes | None:
