@@ -11,7 +11,6 @@ import os
 import random
 from collections.abc import Callable
 from pathlib import Path
-from types import TracebackType
 from typing import Final
 
 from idunno.base.errors import IdunnoError
@@ -162,9 +161,7 @@ class Cluster(
     async def __aenter__(self) -> Cluster:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *about: object) -> None:
         await self.close()
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from types import TracebackType
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
@@ -180,9 +179,7 @@ class Stream(Protocol[A_co]):
 
     async def __aenter__(self) -> Stream[A_co]: ...
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None: ...
+    async def __aexit__(self, *about: object) -> None: ...
 
 
 async def receive_all(stream: Stream[A]) -> bytearray:

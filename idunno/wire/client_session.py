@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from types import TracebackType
 from typing import Final, Generic
 
 import msgspec
@@ -330,9 +329,7 @@ class ClientStream(_Pending, Generic[A]):
         await self._connection.begin(self, self._request, b"", self._actor)
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *about: object) -> None:
         self._connection.abandon(self)
         self._outbox.close(None)
         self._inbox.end()
