@@ -18,7 +18,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from itertools import chain
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from idunno.base.errors import Corrupt, DiskFailed, NotFound, Unavailable
 from idunno.base.ids import BlockId, NodeId
@@ -30,6 +30,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, PutSmall, decode_entry
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, held_input
 from idunno.coordinator.state_machine.state.block_checks import small_block
+from idunno.sdfs.core.block_id import Offload
 
 Fetch = Callable[[Sequence[BlockId], Sequence[NodeId]], Awaitable[None]]
 """Fetch these small contents from these nodes, and sync them here. Raises IdunnoError when that
@@ -69,27 +70,16 @@ class Smalls(Protocol):
         ...
 
 
-T = TypeVar("T")
-
-
-class Offload(Protocol):
-    async def __call__(self, work: Callable[[], T], /) -> T: ...
-
-
 log = logging.getLogger("idunno.coordinator")
 
 
-class _LogUnreadable(Exception):
-    """The log could not be read to its end."""
-
-
 async def _read(payloads: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
-    """Raises _Unread where the log is damaged, cannot be read or was cut."""
+    """Ends early where the log is damaged, cannot be read or was cut."""
     try:
         async for payload in payloads:
             yield payload
-    except (Corrupt, DiskFailed, NotFound) as error:
-        raise _LogUnreadable(str(error)) from error
+    except (Corrupt, DiskFailed, NotFound) as error:  # other nodes have the contents
+        log.warning("log not read for small contents", extra={"problem": str(error)})
 
 
 class Keeper:
@@ -122,10 +112,7 @@ class Keeper:
     async def secure(self, payloads: AsyncGenerator[bytes]) -> None:
         async with aclosing(payloads):
             if self._missing:
-                try:
-                    await self._restore_from_log(self._missing, payloads)
-                except _LogUnreadable as error:  # other nodes have them
-                    log.warning("log not read for small contents", extra={"problem": str(error)})
+                await self._restore_from_log(self._missing, payloads)
         await self.smalls.flush()
         if self._missing:
             await self.fetch(list(self._missing), holders(self.applier.machine))
@@ -153,10 +140,7 @@ class Keeper:
 
     def install(self, machine: ClusterStateMachine) -> None:
         old = self.applier.replace(machine)
-        self._freeing.begin(self._free(old), "free the old state machine")
-
-    async def _free(self, old: ClusterStateMachine) -> None:
-        await self.offload(old.free)
+        self._freeing.begin(self.offload(old.free), "free the old state machine")
 
 
 class Restoring:
@@ -186,15 +170,12 @@ class Restoring:
     async def complete(self, leader: NodeId) -> None:
         assert self._machine is not None
         if self._losses != self._keeper.smalls.losses:
-            await self._recheck_store(self._machine)
+            # Check again which of the referenced contents the store lacks.
+            self._losses = self._keeper.smalls.losses
+            self._missing = await all_lacking(self._machine, self._keeper.smalls)
         await self._keeper.fetch(list(self._missing), [leader, *holders(self._machine)])
         if self._losses != self._keeper.smalls.losses:
             raise Unavailable("small contents were found unreadable meanwhile: they are fetched at the next attempt")
-
-    async def _recheck_store(self, machine: ClusterStateMachine) -> None:
-        """Check again which of the referenced contents the store lacks."""
-        self._losses = self._keeper.smalls.losses
-        self._missing = await all_lacking(machine, self._keeper.smalls)
 
     def install(self) -> None:
         assert self._machine is not None
