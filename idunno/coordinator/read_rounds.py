@@ -22,6 +22,7 @@ from idunno.base.errors import (
     Unconfirmed,
 )
 from idunno.base.ids import Index
+from idunno.base.tasks import end
 
 log = logging.getLogger("idunno.coordinator")
 
@@ -70,9 +71,7 @@ class ReadRounds:
         return self._round is None
 
     async def close(self) -> None:
-        if self._round is not None:
-            self._round.cancel()
-            await asyncio.wait({self._round})
+        await end(self._round)
 
     async def _run(self) -> None:
         while self._waiting:

@@ -11,7 +11,7 @@ import logging
 import secrets
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -64,7 +64,7 @@ class CoordinatorService:
         """Registers its handlers. `ca_key_pem`: None on a node that does not hold the CA's key."""
         self._coordinator, self._ca_pem, self._version = coordinator, ca_pem, version
         self._succeeds = succeeds
-        self._enrolment = Enrolment(coordinator, ca_pem=ca_pem, ca_key_pem=ca_key_pem)
+        self.enrolment = Enrolment(coordinator, ca_pem=ca_pem, ca_key_pem=ca_key_pem)
         registrar.register(m.PROPOSE, self._propose)
         registrar.register(m.READ_INDEX, self._read_index)
         registrar.register(api.HELLO, self._hello)
@@ -79,11 +79,6 @@ class CoordinatorService:
         registrar.register(api.OWNED, self._owned)
 
     # -- between nodes -----------------------------------------------------------------------------
-
-    async def check_token(self, text: str, timeout_s: float) -> TokenRecord:
-        """The record of a token that is valid. Raises InvalidArgument, Unauthenticated,
-        NoQuorum."""
-        return await self._enrolment.check_token(text, timeout_s)
 
     async def _propose(self, call: Call[m.Propose]) -> m.Proposed:
         if call.peer.node is None:
@@ -111,7 +106,7 @@ class CoordinatorService:
         return api.HelloResponse(roster.cluster, self._ca_pem, self._version, self._succeeds, is_member)
 
     async def _enroll(self, call: Call[api.Enroll]) -> api.EnrollResponse:
-        here = partial(self._enrolment.enroll, call.request)
+        here = partial(self.enrolment.enroll, call.request)
         return await self._coordinator.respond_at_leader(api.ENROLL, call, here)
 
     # -- tokens and users --------------------------------------------------------------------------
@@ -190,8 +185,7 @@ class CoordinatorService:
         return api.TokenRows([token_row(token, now_ms, roster.user(token.user)) for token in roster.tokens()])
 
     async def _token_revoke(self, call: Call[api.ById]) -> Empty:
-        await self._command(RevokeToken(call.request.id), call)
-        return Empty()
+        return await self._revoke(RevokeToken(call.request.id), call)
 
     async def _users(self, call: Call[Empty]) -> api.UserRows:
         machine = await self._coordinator.read(left_s(call))
@@ -199,17 +193,14 @@ class CoordinatorService:
 
     async def _user_revoke(self, call: Call[api.RevokeName]) -> Empty:
         keep_name = call.request.keep_name and self._coordinator.machine.roster.machine_version >= 7
-        await self._command(RevokeUser(call.request.id, keep_name), call)
-        return Empty()
+        return await self._revoke(RevokeUser(call.request.id, keep_name), call)
 
     async def _owned(self, call: Call[api.ByUser]) -> api.Owned:
         return await owned_by(await self._coordinator.read(left_s(call)), call.request.name)
 
-    async def _command(self, command: RevokeToken | RevokeUser, call: Call[Any]) -> Any:
-        result, _ = await self._coordinator.propose(
-            command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
-        )
-        return result
+    async def _revoke(self, command: RevokeToken | RevokeUser, call: Call[api.ById]) -> Empty:
+        await self._coordinator.propose(command, actor=call.actor, request=call.request.request, timeout_s=left_s(call))
+        return Empty()
 
     def _now_ms(self) -> int:
         return max(self._coordinator.machine.now_ms, self._coordinator.now_ms())

@@ -214,7 +214,7 @@ class Parts:
         )
         self.digests = Digests(self.coordinator, self.peers, self.server, differs=self.fencing.differs)
         self.upgrades = Upgrades(self.coordinator, self.peers, self.server, problem=lambda: self.driver.problem or "")
-        AddressCheck(self.server, coordination.check_token)
+        AddressCheck(self.server, coordination.enrolment.check_token)
         self._make_files()
         self.departures = Departures(
             self.coordinator, self.elector, self.peers, self.server, drained=self.files.leading.drain

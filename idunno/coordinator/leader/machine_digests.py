@@ -157,11 +157,8 @@ class Digests:
         while asyncio.get_running_loop().time() < end_s and self._index == index:
             voters = sorted(self._coordinator.driver.voters)
             waiting = [node for node in voters if node not in found]
-            for node, digest in zip(
-                waiting, await asyncio.gather(*(self._fetch_digest(n, index) for n in waiting)), strict=True
-            ):
-                if digest:
-                    found[node] = digest
+            digests = await asyncio.gather(*(self._fetch_digest(node, index) for node in waiting))
+            found |= {node: digest for node, digest in zip(waiting, digests, strict=True) if digest}
             counts = Counter(found[node] for node in voters if node in found).most_common(1)
             if counts and counts[0][1] >= majority(len(voters)):
                 return counts[0][0]

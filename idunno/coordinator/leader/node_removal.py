@@ -36,21 +36,11 @@ Drained = Callable[[NodeId], Awaitable[str]]
 """Moves the blocks that only that node has, and returns a short summary. Raises IdunnoError."""
 
 
-async def _nothing_to_move(node: NodeId) -> str:
-    return ""
-
-
 class Departures:
     """Registers its handlers."""
 
     def __init__(
-        self,
-        coordinator: Coordinator,
-        elector: Elector,
-        peers: Peers,
-        registrar: Registrar,
-        *,
-        drained: Drained = _nothing_to_move,
+        self, coordinator: Coordinator, elector: Elector, peers: Peers, registrar: Registrar, *, drained: Drained
     ) -> None:
         self._coordinator, self._elector, self._peers = coordinator, elector, peers
         self.drained = drained

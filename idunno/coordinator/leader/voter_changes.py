@@ -56,7 +56,7 @@ class Elector:
         self._driver, self._peers, self._coordinator = driver, peers, coordinator
         self._machine, self._me, self._new_key = coordinator.machine, coordinator.me, new_key
         self._ca_key_pem, self._silent_ms = ca_key_pem, silent_s * 1000
-        self._leaving: dict[NodeId, int] = {}  # node -> how many calls want it to leave
+        self._leaving: list[NodeId] = []  # a node is here once for each call that wants it to leave
         self._tasks = tasks.Tasks()
         self._wake = asyncio.Event()
 
@@ -70,13 +70,11 @@ class Elector:
 
     def begin_leaving(self, node: NodeId) -> None:
         """The node must not vote until `end_leaving`."""
-        self._leaving[node] = self._leaving.get(node, 0) + 1
+        self._leaving.append(node)
         self._wake.set()
 
     def end_leaving(self, node: NodeId) -> None:
-        self._leaving[node] -= 1
-        if not self._leaving[node]:
-            del self._leaving[node]
+        self._leaving.remove(node)
 
     def _leads(self, term: Term) -> bool:
         return self._driver.is_leader and self._driver.term == term
@@ -131,16 +129,15 @@ class Elector:
         key = self._ca_key_pem()
         if key is None:
             log.error("this leader does not have the CA's key, so it cannot make voters")
-            retry_at_s[change.node] = asyncio.get_running_loop().time() + KEY_BACKOFF_S
-            return False
-        try:
-            await self._peers.to(change.node).call(CA_KEY, CaKey(key), timeout_s=KEY_S)
-        except IdunnoError as error:
-            log.warning("node did not take the CA's key", extra={"node_id": change.node, "problem": str(error)})
-            retry_at_s[change.node] = asyncio.get_running_loop().time() + KEY_BACKOFF_S
-            return False
-        key_holders.add(change.node)
-        return True
+        else:
+            try:
+                await self._peers.to(change.node).call(CA_KEY, CaKey(key), timeout_s=KEY_S)
+                key_holders.add(change.node)
+                return True
+            except IdunnoError as error:
+                log.warning("node did not take the CA's key", extra={"node_id": change.node, "problem": str(error)})
+        retry_at_s[change.node] = asyncio.get_running_loop().time() + KEY_BACKOFF_S
+        return False
 
     async def _renew_key(self) -> None:
         command = RenewClusterKey(self._new_key())

@@ -21,6 +21,10 @@ from tests.unit.coordinator.fakes import FakeCall, FakeCluster, FakeNode
 CA_PEM, CA_KEY_PEM = make_ca()
 
 
+async def nothing_to_move(node: object) -> str:
+    return ""
+
+
 class Elector:
     def __init__(self, told: list[str]) -> None:
         self._told = told
@@ -37,10 +41,8 @@ def cluster(told: list[str] | None = None, drained: Drained | None = None) -> Fa
     made.begin([N1, N2, N3])
     for name, there in made.nodes.items():
         CoordinatorService(there.coordinator, there, ca_pem=CA_PEM, ca_key_pem=lambda: CA_KEY_PEM)
-        departures = Departures(
-            there.coordinator, cast(Any, Elector(told if told is not None else [])), made.peers(name), there
-        )
-        departures.drained = drained or departures.drained
+        elector = cast(Any, Elector(told if told is not None else []))
+        Departures(there.coordinator, elector, made.peers(name), there, drained=drained or nothing_to_move)
     made.lead(N1)
     return made
 
@@ -143,7 +145,9 @@ async def test_a_node_that_asked_for_its_own_leaving_hears_of_it_though_its_call
 
 async def test_a_node_that_is_told_that_it_has_left_answers_whoever_asked_it_to() -> None:
     world = cluster()
-    departures = Departures(world.nodes[N3].coordinator, cast(Any, Elector([])), world.peers(N3), world.nodes[N3])
+    departures = Departures(
+        world.nodes[N3].coordinator, cast(Any, Elector([])), world.peers(N3), world.nodes[N3], drained=nothing_to_move
+    )
     asked = asyncio.Event()
 
     async def never(call: object) -> None:  # the leader's answer does not come
