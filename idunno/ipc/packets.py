@@ -109,10 +109,10 @@ class Packets:
                 self._close_file()
         return is_sent
 
-    def try_send(self, head: bytes, data: Sequence[Bytes]) -> bool:
+    def try_send(self, head: bytes, data: Sequence[Bytes], descriptors: Sequence[int] = ()) -> bool:
         """For an Outbox. No memory is the same as no room, and `receive` reports an end."""
         try:
-            return self.send(head, data)
+            return self.send(head, data, descriptors)
         except (Ended, OSError):
             return False
 

@@ -135,12 +135,7 @@ class NodeLink:
     # -- inside ------------------------------------------------------------------------------------
 
     def _send_message(self, message: FromGateway, data: Sequence[Bytes] = (), descriptors: Sequence[int] = ()) -> bool:
-        try:
-            return self._packets.send(encode(message), data, descriptors)
-        except Ended:  # `on_readable` sees it, too
-            return False
-        except OSError:  # no memory, or no descriptor is left: the same as no room
-            return False
+        return self._packets.try_send(encode(message), data, descriptors)
 
     def _handle_packet(self, gateway: Gateway, packet: Packet) -> None:
         descriptors = list(packet.descriptors)

@@ -196,8 +196,5 @@ async def view_of(node: Path) -> NodeView | IdunnoError:
 
 async def ask(node: Path, method: Method[Q, A], request: Q, timeout_s: float = CALL_S) -> A:
     """Call the node of this directory. Raises what the call does."""
-    connection = await connect_unix(str(node / "node.sock"), timeout_s=timeout_s)
-    try:
+    async with await connect_unix(str(node / "node.sock"), timeout_s=timeout_s) as connection:
         return await connection.call(method, request, timeout_s=timeout_s)
-    finally:
-        await connection.close()
