@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from functools import partial
 from typing import Final
 
@@ -25,8 +24,6 @@ from idunno.sdfs.client.file_calls import REQUEST_S
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Actor, Call, Empty, Peer, Role, left_s
 from idunno.wire.loopback import LocalCaller
-
-log = logging.getLogger("idunno.node")
 
 MACHINE_VERSION: Final = 7
 RECORDS_S: Final = 3.0
