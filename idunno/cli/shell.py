@@ -21,7 +21,8 @@ import click
 from idunno.base.errors import IdunnoError
 from idunno.cli.common import running
 from idunno.cli.common.options import Named, brief_help, settings
-from idunno.cli.common.running import DONE, USAGE, home_directory, note, report, run
+from idunno.cli.common.places import home_directory
+from idunno.cli.common.running import DONE, USAGE, note, report, run
 
 if TYPE_CHECKING:
     from prompt_toolkit.history import History

@@ -16,7 +16,8 @@ from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.text import document_text
 from idunno.cli.common import render, running
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings, stated, together
-from idunno.cli.common.running import agree, can_ask, full_path, home_directory, named_cluster, note, result, usage
+from idunno.cli.common.places import full_path, home_directory, named_cluster
+from idunno.cli.common.running import agree, can_ask, note, result, usage
 from idunno.features.dashboard import cli as dashboard
 
 new_directory_option: Final = click.option(

@@ -9,7 +9,8 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Section, command, settings
-from idunno.cli.common.running import home_directory, note, result
+from idunno.cli.common.places import home_directory
+from idunno.cli.common.running import note, result
 
 LOGIN_S: Final = 30.0
 """The timeout of `idunno login`, long enough for a leader election."""

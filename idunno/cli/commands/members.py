@@ -12,16 +12,8 @@ import click
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import NODE, Section, Until, command, settings
-from idunno.cli.common.running import (
-    agree,
-    can_ask,
-    full_path,
-    named_cluster,
-    note,
-    result,
-    usage,
-    work,
-)
+from idunno.cli.common.places import full_path, named_cluster
+from idunno.cli.common.running import agree, can_ask, note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster

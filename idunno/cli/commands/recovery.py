@@ -20,18 +20,8 @@ from idunno.base.text import some_of
 from idunno.cli.commands.tokens_and_users import key_command
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, TEXT, Section, command, settings
-from idunno.cli.common.running import (
-    can_ask,
-    decline,
-    full_path,
-    home_directory,
-    named_cluster,
-    note,
-    protect_inputs,
-    result,
-    usage,
-    work,
-)
+from idunno.cli.common.places import full_path, home_directory, named_cluster
+from idunno.cli.common.running import can_ask, decline, note, protect_inputs, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.node.admin.recover import Report

@@ -8,7 +8,8 @@ import click
 
 from idunno.cli.commands.local_nodes import local_directory
 from idunno.cli.common.options import LOCAL, TEXT, Section, group, together
-from idunno.cli.common.running import full_path, note, result
+from idunno.cli.common.places import full_path
+from idunno.cli.common.running import note, result
 
 _options = together(
     click.option(

@@ -224,25 +224,6 @@ def protect_inputs(output: Path | int, inputs: Iterable[Path] = ()) -> None:
         raise usage(f"writing to {written} would overwrite {overwritten}: name another file")
 
 
-def named_cluster() -> str:
-    """The WHERE of --cluster or $IDUNNO_CLUSTER; "" if neither names one."""
-    return settings().cluster or os.environ.get("IDUNNO_CLUSTER", "")
-
-
-def home_directory() -> Path:
-    """$IDUNNO_HOME or ~/.idunno. Raises InvalidArgument."""
-    from idunno.client.connection.locate import home
-
-    return home(os.environ)
-
-
-def full_path(given: str | Path) -> Path:
-    """The absolute form of a path that may begin with ~."""
-    from idunno.client.connection.locate import expanded
-
-    return expanded(given).absolute()
-
-
 def can_ask() -> bool:
     """Whether a user can see a prompt and reply. With --json, a program reads the output."""
     return not settings().json and sys.stdin.isatty() and sys.stderr.isatty()

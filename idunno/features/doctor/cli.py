@@ -13,7 +13,8 @@ import click
 from idunno.base.errors import IdunnoError, Incompatible, PermissionDenied
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import Section, command
-from idunno.cli.common.running import full_path, home_directory, named_cluster, result, work
+from idunno.cli.common.places import full_path, home_directory, named_cluster
+from idunno.cli.common.running import result, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
