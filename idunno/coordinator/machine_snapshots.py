@@ -18,7 +18,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from itertools import chain
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from idunno.base.errors import Corrupt, DiskFailed, NotFound, Unavailable
 from idunno.base.ids import BlockId, NodeId
@@ -30,7 +30,6 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, PutSmall, decode_entry
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, held_input
 from idunno.coordinator.state_machine.state.block_checks import small_block
-from idunno.sdfs.core.block_id import Offload
 
 Fetch = Callable[[Sequence[BlockId], Sequence[NodeId]], Awaitable[None]]
 """Fetch these small contents from these nodes, and sync them here. Raises IdunnoError when that
@@ -68,6 +67,13 @@ class Smalls(Protocol):
         """Drop the contents that were not held since `mark`. Raises nothing; a content that cannot
         go yet stays."""
         ...
+
+
+T = TypeVar("T")
+
+
+class Offload(Protocol):
+    async def __call__(self, work: Callable[[], T], /) -> T: ...
 
 
 log = logging.getLogger("idunno.coordinator")
