@@ -61,7 +61,7 @@ def test_the_page_says_what_is_done_to_inputs_and_who_says_so(idunno: Terminal) 
 def test_each_part_has_its_share_of_the_time_and_how_it_ran(idunno: Terminal, monkeypatch) -> None:
     with_signature(idunno, msgspec.structs.replace(SIGNATURE, in_place=True))
     parts = [ModelPart("other code", cpu_s=4.0)]
-    monkeypatch.setattr("idunno.client.serving.signatures.parts_of", AsyncMock(return_value=ModelParts(parts)))
+    monkeypatch.setattr("idunno.cli.commands.signatures.parts_of", AsyncMock(return_value=ModelParts(parts)))
     assert "execution" not in idunno.ok("models", "dog").out
     parts += [
         ModelPart("A.predict", 100, 99, 3.0, "compiled", "it is new"),
