@@ -48,8 +48,8 @@ from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.datasets.stored_plan import pages_of
 from idunno.jobs.store import Entry
 from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.common.messages import Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.leases import PollInput
 from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.scheduler.leader.ledger_tasks import LedgerReady
 from idunno.worker.core.task_stock import TaskPrefetch
@@ -80,8 +80,8 @@ class LightCluster:
     def poll(self, node):
         worker = self.workers[node]
         free = self._prefetch.free([0] * worker.unfinished, len(worker.held))
-        poll = PollInput(node, node, 1, 1, free, (("digits", 1),), tuple(worker.held.values()))
-        self._deliver(self.dispatch.poll(poll, int(self.loop.time() * 1000)))
+        poll = Poll(node, 1, free, [("digits", 1)], list(worker.held.values()), 0, 0)
+        self._deliver(self.dispatch.poll(poll, node, 1, int(self.loop.time() * 1000)))
 
     def _deliver(self, results):
         for result in results:

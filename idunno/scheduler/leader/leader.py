@@ -29,7 +29,7 @@ from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Demands, Poll, PollResponse
 from idunno.scheduler.core.common.presence import Presence
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Output, PollInput
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Output
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from idunno.scheduler.core.dispatch.recall import HealthReplay
 from idunno.scheduler.core.placement.assignments import Assigned, Rank
@@ -283,21 +283,7 @@ class SchedulerLeader:
             self._set_wall_time()
             for item in request.held:
                 self._open_old(item.job)
-            polled = PollInput(
-                request.node,
-                record.name,
-                request.boot,
-                record.slots,
-                request.free,
-                tuple(request.ready),
-                tuple(request.held),
-                tuple(request.loaded) if request.loaded is not None else None,
-                request.memory,
-                request.room,
-                tuple(request.kept),
-                request.has_spare,
-            )
-            self._execute(self.dispatch.poll(polled, self._now()))
+            self._execute(self.dispatch.poll(request, record.name, record.slots, self._now()))
             return await self._polls.respond(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
 
     # -- inside ------------------------------------------------------------------------------------

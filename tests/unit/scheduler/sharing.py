@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.decisions import Decisions
-from idunno.scheduler.core.common.messages import LoadedModel
+from idunno.scheduler.core.common.messages import LoadedModel, Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, PREFETCH_TASKS
@@ -80,15 +80,15 @@ class Worker:
             )
             for key, one in self.memory.take_report()
         )
-        polled = PollInput(
-            self.node,
+        polled = Poll(
             self.node,
             self.boot,
-            self.slots,
             self.offered,
-            tuple(self.memory.models),
-            tuple(work.lease.held for work in self.works.values()),
-            loaded if self.tells else None,
+            list(self.memory.models),
+            [work.lease.held for work in self.works.values()],
+            0,
+            0,
+            list(loaded) if self.tells else None,
             self.memory.limit,
             self.memory.room(PLENTY),
             has_spare=unfinished <= self.slots + PREFETCH_TASKS,
@@ -96,10 +96,10 @@ class Worker:
         self.polls += 1
         self.world.later(WAY_MS, lambda number=self.polls: self._arrive(polled, number))
 
-    def _arrive(self, polled: PollInput, number: int) -> None:
+    def _arrive(self, polled: Poll, number: int) -> None:
         if self.alive:
             self.heard = number
-            self.world.carry_out(self.world.dispatch.poll(polled, int(self.world.now_ms)))
+            self.world.carry_out(self.world.dispatch.poll(polled, self.node, self.slots, int(self.world.now_ms)))
 
     def take(self, answer: PollResult, number: int) -> None:
         if not self.alive or number != self.polls:

@@ -23,11 +23,11 @@ from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Cut
 from idunno.scheduler.core.common.decisions import Decisions
-from idunno.scheduler.core.common.messages import Held
+from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, BackupTasks
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.health import Health
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult, Worker
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult, Worker
 from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PLAN, History, JobHead, Pick, Queues, Ready
@@ -165,7 +165,7 @@ class Dispatch:
 
     # -- workers -----------------------------------------------------------------------------------
 
-    def poll(self, polled: PollInput, now_ms: int) -> list[Output]:
+    def poll(self, polled: Poll, name: str, slots: int, now_ms: int) -> list[Output]:
         """Record a worker's poll. The worker counts as waiting until a PollResult for it comes out,
         or until `close_poll`. Raises Conflict."""
         outputs: list[Output] = []
@@ -174,15 +174,15 @@ class Dispatch:
         if worker is not None and polled.boot != worker.boot:
             if polled.boot < worker.boot:
                 raise Conflict(
-                    f"node {polled.name} polled as process {polled.boot}, but its process "
+                    f"node {name} polled as process {polled.boot}, but its process "
                     f"{worker.boot} is working already: is its data directory in use twice?"
                 )
-            outputs += self.lost(polled.node, f"worker {polled.name} was restarted")
+            outputs += self.lost(polled.node, f"worker {name} was restarted")
             worker = None
         if worker is None:
-            worker = self.workers[polled.node] = Worker(polled.node, polled.name, polled.boot, polled.slots, now_ms)
+            worker = self.workers[polled.node] = Worker(polled.node, name, polled.boot, slots, now_ms)
             self.kept.adopt(polled.node, polled.kept)
-        worker.polled_ms, worker.slots, worker.name = now_ms, max(1, polled.slots), polled.name
+        worker.polled_ms, worker.slots, worker.name = now_ms, max(1, slots), name
         self.health.on_poll(polled.node, polled.boot)
         ready: dict[str, set[int]] = {}
         for model, version in polled.ready:

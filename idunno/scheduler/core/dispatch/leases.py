@@ -1,4 +1,4 @@
-# The dispatcher's records of workers and their tasks, and its inputs and outputs.
+# The dispatcher's records of workers and their tasks, and its outputs.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -7,7 +7,7 @@ from typing import TypeAlias
 import msgspec
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.common.messages import Held, Kept, LoadedModel
+from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 
 
@@ -53,23 +53,7 @@ class Worker(msgspec.Struct):
         return all(version in self.ready.get(model, ()) for model, version in versions)
 
 
-class PollInput(msgspec.Struct, frozen=True):  # input
-    node: NodeId
-    name: str
-    boot: int
-    slots: int
-    free: int
-    ready: tuple[tuple[str, int], ...]
-    held: tuple[Held, ...]
-    # As in messages.Poll.
-    loaded: tuple[LoadedModel, ...] | None = None
-    memory: int = 0
-    room: int = 0
-    kept: tuple[Kept, ...] = ()
-    has_spare: bool = False
-
-
-class PollResult(msgspec.Struct, frozen=True):  # output
+class PollResult(msgspec.Struct, frozen=True):
     """The response to the open poll of `node`: new leases with model versions, and revoked ones."""
 
     node: NodeId
@@ -77,7 +61,7 @@ class PollResult(msgspec.Struct, frozen=True):  # output
     drop: tuple[Held, ...] = ()
 
 
-class EndAttempt(msgspec.Struct, frozen=True):  # output
+class EndAttempt(msgspec.Struct, frozen=True):
     """Write into the log that this attempt ended without a result. Call `ended` when that is
     applied."""
 

@@ -3,9 +3,9 @@ from __future__ import annotations
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.decisions import Decisions
-from idunno.scheduler.core.common.messages import Held
+from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.ready import Readies
 
@@ -39,7 +39,9 @@ class World:
     ) -> list[Output]:
         items = tuple(h.held if isinstance(h, Lease) else h for h in held)
         ready = tuple((m, 1) for m in models.split())
-        return self.dispatch.poll(PollInput(NodeId(node), node, boot, slots, free, ready, items), self.now_ms)
+        return self.dispatch.poll(
+            Poll(NodeId(node), boot, free, list(ready), list(items), 0, 0), node, slots, self.now_ms
+        )
 
     def got(
         self, node: str, *held: Lease | Held, free: int = 1, boot: int = 1, slots: int = 1, models: str = "m"

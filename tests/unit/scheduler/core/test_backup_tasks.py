@@ -6,8 +6,8 @@ import random
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.common.messages import Held, LoadedModel
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
+from idunno.scheduler.core.common.messages import Held, LoadedModel, Poll
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 from tests.unit.scheduler.ready import is_ready
 
@@ -35,8 +35,8 @@ class Copies(World):
 
     def hears(self, node: str, *held: Held, loaded: bool = True, query_us: int = QUERY_US) -> list[Output]:
         models = (LoadedModel("m", 1, 1, 1, query_us),) if loaded else ()
-        polled = PollInput(NodeId(node), node, 1, 1, 1, (("m", 1),), held, models)
-        return self.dispatch.poll(polled, self.now_ms)
+        polled = Poll(NodeId(node), 1, 1, [("m", 1)], list(held), 0, 0, list(models))
+        return self.dispatch.poll(polled, node, 1, self.now_ms)
 
 
 def test_an_idle_worker_gets_a_task_that_takes_much_longer_than_such_tasks_do() -> None:
@@ -196,8 +196,8 @@ class Workers(World):
         else:
             times = [(0, 0), (9_000, 0), (9_000, 0), (0, 9_000)]
             items = tuple(Held("j", task, attempt, *self.rng.choice(times)) for task, attempt in held.items())
-            polled = PollInput(NodeId(node), node, 1, 1, 1, (("m", 1),), items, (LoadedModel("m", 1, 1, 1, QUERY_US),))
-            self.take(self.dispatch.poll(polled, self.now_ms))
+            polled = Poll(NodeId(node), 1, 1, [("m", 1)], list(items), 0, 0, [LoadedModel("m", 1, 1, 1, QUERY_US)])
+            self.take(self.dispatch.poll(polled, node, 1, self.now_ms))
 
     def check(self) -> None:
         leases = self.dispatch.leases

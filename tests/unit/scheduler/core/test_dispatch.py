@@ -6,9 +6,9 @@ import pytest
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.common.messages import Held
+from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.dispatch import GRACE_MS, LEASES_MAX, SILENT_MS
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 
@@ -28,7 +28,7 @@ def test_a_worker_gets_only_models_it_has_ready_with_the_version_it_has() -> Non
     assert world.poll("n1", models="m") == []
     world.ready.serving = 7
     assert world.poll("n1", models="other") == []
-    [answer] = world.dispatch.poll(PollInput(NodeId("n2"), "n2", 1, 1, 1, (("other", 7),), ()), 0)
+    [answer] = world.dispatch.poll(Poll(NodeId("n2"), 1, 1, [("other", 7)], [], 0, 0), "n2", 1, 0)
     assert isinstance(answer, PollResult)
     assert [version for _, version in answer.leases] == [7]
 
@@ -40,10 +40,10 @@ def test_jobs_of_two_versions_share_the_models_turns_and_each_worker_gets_what_i
         world.dispatch.open(JobHead(job, "m", client, order, 10, version), old=False)
 
     def poll(node: str, *versions: int) -> list[tuple[str, int]]:
-        polled = PollInput(NodeId(node), node, 1, 4, 4, tuple(("m", version) for version in versions), ())
+        polled = Poll(NodeId(node), 1, 4, [("m", version) for version in versions], [], 0, 0)
         return [
             (lease.head.job, version)
-            for answer in world.dispatch.poll(polled, 0)
+            for answer in world.dispatch.poll(polled, node, 4, 0)
             if isinstance(answer, PollResult)
             for lease, version in answer.leases
         ]
@@ -59,9 +59,9 @@ def test_the_last_attempt_waits_only_for_a_worker_that_has_the_jobs_version() ->
     world.ready.set("old", range(1))
     world.ready.ended["old", 0] = 2
     world.ready.failed["old", 0] = frozenset({NodeId("n1")})
-    world.dispatch.poll(PollInput(NodeId("n2"), "n2", 1, 1, 1, (("m", 2),), ()), 0)
+    world.dispatch.poll(Poll(NodeId("n2"), 1, 1, [("m", 2)], [], 0, 0), "n2", 1, 0)
     world.dispatch.open(JobHead("old", "m", "ann", 0, 10, 1), old=False)
-    [answer] = world.dispatch.poll(PollInput(NodeId("n1"), "n1", 1, 1, 1, (("m", 1), ("m", 2)), ()), 0)
+    [answer] = world.dispatch.poll(Poll(NodeId("n1"), 1, 1, [("m", 1), ("m", 2)], [], 0, 0), "n1", 1, 0)
     assert isinstance(answer, PollResult)
     assert [version for _, version in answer.leases] == [1]
 

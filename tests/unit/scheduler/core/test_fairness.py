@@ -8,10 +8,10 @@ import pytest
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.decisions import Decisions
-from idunno.scheduler.core.common.messages import Held
+from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import FairClock
-from idunno.scheduler.core.dispatch.leases import Lease, PollInput, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from tests.support.seeds import seeds
 from tests.unit.scheduler.ready import Readies
@@ -51,7 +51,7 @@ class Bench:
                 dispatch.completed(lease.head.job, lease.task, now_us // 1000)
                 self.done.append((now_us, lease.head.model, lease.queries))
             node = NodeId(f"n{worker}")
-            answers = dispatch.poll(PollInput(node, node, 1, 1, 1, ready, ()), now_us // 1000)
+            answers = dispatch.poll(Poll(node, 1, 1, list(ready), [], 0, 0), node, 1, now_us // 1000)
             assert len(answers) == 1, "a worker stays idle while there is work"
             answer = answers[0]
             assert isinstance(answer, PollResult)
@@ -169,7 +169,7 @@ def test_a_flood_by_one_client_delays_another_by_one_task() -> None:
     dispatch.open(JobHead("small", "m", "ann", 99, 32), old=False)
     jobs, held = [], list[Held]()
     for turn in range(6):
-        [answer] = dispatch.poll(PollInput(NodeId("n1"), "n1", 1, 1, 1, (("m", 1),), tuple(held)), turn)
+        [answer] = dispatch.poll(Poll(NodeId("n1"), 1, 1, [("m", 1)], list(held), 0, 0), "n1", 1, turn)
         assert isinstance(answer, PollResult)
         lease = answer.leases[0][0]
         jobs.append(lease.head.job)

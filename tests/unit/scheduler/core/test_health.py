@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.common.decisions import Decisions
+from idunno.scheduler.core.common.messages import Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.health import PAUSE_FIRST_MS, PAUSE_MAX_MS, STRIKES, Health
-from idunno.scheduler.core.dispatch.leases import Lease, Output, PollInput, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult
 from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, JobHead
 from tests.support.seeds import examples
 from tests.unit.scheduler.ready import Readies
@@ -201,8 +202,8 @@ class Toil:
     def poll(self, name: str) -> None:
         node = NodeId(name)
         held = tuple(lease.held for *_, of, lease in self.events if of == name and lease is not None)
-        polled = PollInput(node, name, 1, 1, int(not held), (("m", 1),), held)
-        self.take(self.dispatch.poll(polled, self.now_ms))
+        polled = Poll(node, 1, int(not held), [("m", 1)], list(held), 0, 0)
+        self.take(self.dispatch.poll(polled, name, 1, self.now_ms))
 
     def take(self, outputs: list[Output]) -> None:
         for output in outputs:
