@@ -43,7 +43,6 @@ from idunno.scheduler.core.common.messages import (
     TaskDone,
     WorkerReport,
 )
-from idunno.scheduler.core.dispatch.leases import EndAttempt
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, least_queries, spread, task_queries
 from idunno.scheduler.leader.leader import SchedulerLeader
@@ -160,7 +159,7 @@ class WorkerCalls:
             has_backup = leading.dispatch.leave(job, task, node)
             if attempt is not None and not has_backup and self._leading() is leading:
                 why = f"its result was refused: {error}"
-                leading.end_attempt(EndAttempt(job, task, attempt, node, why))
+                leading.end_attempt(FailAttempt(job, task, node, attempt, why))
             raise
         finally:
             self._after_report(leading, job, task, node)

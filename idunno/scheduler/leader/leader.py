@@ -29,7 +29,7 @@ from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Demands, Poll, PollResponse
 from idunno.scheduler.core.common.presence import Presence
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Output
+from idunno.scheduler.core.dispatch.leases import Output
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from idunno.scheduler.core.dispatch.recall import HealthReplay
 from idunno.scheduler.core.placement.assignments import Assigned, Rank
@@ -69,7 +69,7 @@ class SchedulerLeader:
         gpus = GpuBudget(self._gpu_need, self._gpu_sizes)
         self.dispatch = Dispatch(self._now(), self._may_hold_tasks(), self.decisions, self._ready, gpus)
         self._presence = Presence(me)
-        self._pending_ends: dict[tuple[str, int, int], EndAttempt] = {}
+        self._pending_ends: dict[tuple[str, int, int], FailAttempt] = {}
         # Jobs of older terms that the dispatcher does not know yet, with their place in the order.
         # The oldest is last.
         self._unopened: dict[str, int] = {}
@@ -260,7 +260,7 @@ class SchedulerLeader:
             report.setdefault(self._name(one.node), []).append(f"{one.why(self._now())}{error}")
         return {name: "; ".join(reasons) for name, reasons in report.items()}
 
-    def end_attempt(self, end: EndAttempt) -> None:
+    def end_attempt(self, end: FailAttempt) -> None:
         """Write that the attempt ended without a result. Try until the entry is written or no
         longer needed."""
         self._pending_ends[end.job, end.task, end.attempt] = end
@@ -354,7 +354,7 @@ class SchedulerLeader:
 
     def _execute(self, outputs: list[Output]) -> None:
         for output in outputs:
-            if isinstance(output, EndAttempt):
+            if isinstance(output, FailAttempt):
                 log.warning(
                     "task given back",
                     extra={"job": output.job, "task": output.task, "node": output.node, "reason": output.error},
@@ -418,10 +418,9 @@ class SchedulerLeader:
         for command in self._presence.decide(roster, self._members(), self._now()):
             self.proposals.begin(("presence", command.node), self.proposals.write_decision(command))
 
-    async def _write_end(self, end: EndAttempt) -> bool:
-        command = FailAttempt(end.job, end.task, end.node, end.attempt, end.error)
+    async def _write_end(self, end: FailAttempt) -> bool:
         try:
-            await self.proposals.write(command)
+            await self.proposals.write(end)
         except (NotFound, InvalidArgument, PermissionDenied) as error:  # it will never be written
             log.warning("end of attempt refused", extra={"job": end.job, "task": end.task, "error": str(error)})
         self._pending_ends.pop((end.job, end.task, end.attempt), None)

@@ -11,11 +11,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import LoadedModel, Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.core.task_stock import HELD_PER_SLOT, PREFETCH_TASKS
@@ -232,7 +233,7 @@ class Sharing:
             self.again_ms = again_ms
             self.later(again_ms - self.now_ms, lambda: self.carry_out(self.dispatch.wake(int(self.now_ms))))
         for output in outputs:
-            if isinstance(output, EndAttempt):
+            if isinstance(output, FailAttempt):
                 self.later(1.0, lambda end=output: self._ended(end))
             elif output.node in self.workers:
                 worker = self.workers[output.node]
@@ -251,7 +252,7 @@ class Sharing:
             self.carry_out(self.dispatch.close(job))
             self.done(job)
 
-    def _ended(self, end: EndAttempt) -> None:
+    def _ended(self, end: FailAttempt) -> None:
         if (end.job, end.task) in self.times_answered:
             return  # its report was on the way
         self.ready.over(end.job, end.task)

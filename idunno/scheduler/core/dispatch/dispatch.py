@@ -21,13 +21,14 @@ from typing import Final
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.coordinator.state_machine.schema.records import Cut
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, BackupTasks
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.health import Health
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult, Worker
+from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult, Worker
 from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PLAN, History, JobHead, Pick, Queues, Ready
@@ -422,9 +423,9 @@ class Dispatch:
             else:
                 del self._planning[lease.head.client]
 
-    def _end_attempt(self, lease: Lease, why: str) -> EndAttempt:
+    def _end_attempt(self, lease: Lease, why: str) -> FailAttempt:
         lease.ended = True
-        return EndAttempt(lease.head.job, lease.task, lease.attempt, lease.node, why)
+        return FailAttempt(lease.head.job, lease.task, lease.node, lease.attempt, why)
 
     def _reconcile(self, worker: Worker, held: Iterable[Held], now_ms: int) -> tuple[tuple[Held, ...], bool]:
         """Compare the tasks that `worker` holds with its leases. Returns the tasks that it must

@@ -7,6 +7,7 @@ from typing import TypeAlias
 import msgspec
 
 from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 
@@ -61,15 +62,5 @@ class PollResult(msgspec.Struct, frozen=True):
     drop: tuple[Held, ...] = ()
 
 
-class EndAttempt(msgspec.Struct, frozen=True):
-    """Write into the log that this attempt ended without a result. Call `ended` when that is
-    applied."""
-
-    job: str
-    task: int
-    attempt: int
-    node: NodeId
-    error: str
-
-
-Output: TypeAlias = PollResult | EndAttempt
+Output: TypeAlias = PollResult | FailAttempt
+"""Write a FailAttempt into the log, and call `ended` when it is applied."""

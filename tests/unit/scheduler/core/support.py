@@ -2,10 +2,11 @@
 from __future__ import annotations
 
 from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.ready import Readies
 
@@ -56,7 +57,7 @@ class World:
     def recovering(self) -> bool:
         return self.dispatch.recovering
 
-    def fail(self, end: EndAttempt, *, again: bool = True) -> list[Output]:
+    def fail(self, end: FailAttempt, *, again: bool = True) -> list[Output]:
         """What the log does with the end of an attempt."""
         self.ready.over(end.job, end.task)
         if again:
@@ -75,5 +76,5 @@ def drops(outputs: list[Output], node: str) -> list[Held]:
     return [held for o in outputs if isinstance(o, PollResult) and o.node == node for held in o.drop]
 
 
-def ends(outputs: list[Output]) -> list[EndAttempt]:
-    return [o for o in outputs if isinstance(o, EndAttempt)]
+def ends(outputs: list[Output]) -> list[FailAttempt]:
+    return [o for o in outputs if isinstance(o, FailAttempt)]

@@ -6,8 +6,9 @@ import random
 import pytest
 
 from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.scheduler.core.common.messages import Held, LoadedModel, Poll
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 from tests.unit.scheduler.ready import is_ready
 
@@ -93,7 +94,7 @@ def test_when_one_of_the_two_is_lost_or_fails_the_other_goes_on_with_the_same_at
         world.says(left, world.held(5_000))
         assert not world.dispatch.leave("j", 0, NodeId(left))  # its end is the attempt's
         [end] = ends(world.dispatch.lost(NodeId(left), "worker is failed"))
-        assert end == EndAttempt("j", 0, 0, NodeId(left), "worker is failed")
+        assert end == FailAttempt("j", 0, NodeId(left), 0, "worker is failed")
 
 
 def test_a_task_that_hangs_everywhere_does_not_go_from_worker_to_worker() -> None:
@@ -156,7 +157,7 @@ class Workers(World):
 
     def take(self, outputs: list[Output]) -> None:
         for output in outputs:
-            if isinstance(output, EndAttempt):
+            if isinstance(output, FailAttempt):
                 self.end_attempt(output)
                 continue
             held = self.held[output.node]
@@ -167,7 +168,7 @@ class Workers(World):
                 held.update({lease.task: lease.attempt for lease, _ in output.leases})
             self.copied += any(lease is not self.dispatch.leases["j", lease.task] for lease, _ in output.leases)
 
-    def end_attempt(self, end: EndAttempt) -> None:
+    def end_attempt(self, end: FailAttempt) -> None:
         """The log counts only the end of the present attempt."""
         if end.task not in self.results and end.attempt == self.ready.ended.get((end.job, end.task), 0):
             self.failed.add(end.task)
@@ -183,7 +184,7 @@ class Workers(World):
             self.dispatch.reporting("j", task, NodeId(node))
             if faults and task not in self.failed and what < 0.05:
                 if not self.dispatch.leave("j", task, NodeId(node)):
-                    self.end_attempt(EndAttempt("j", task, attempt, NodeId(node), "broke"))
+                    self.end_attempt(FailAttempt("j", task, NodeId(node), attempt, "broke"))
             elif task not in self.results:
                 self.results.append(task)
                 self.take(self.completed("j", task, self.now_ms))

@@ -6,9 +6,10 @@ import pytest
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.scheduler.core.common.messages import Held, Poll
 from idunno.scheduler.core.dispatch.dispatch import GRACE_MS, LEASES_MAX, SILENT_MS
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 
@@ -193,7 +194,7 @@ def test_a_lost_workers_tasks_go_to_others_when_the_log_has_counted_the_attempt(
     assert lease.attempt == 0
     assert world.poll("n2") == []
     outputs = world.dispatch.lost(NodeId("n1"), "worker n1 was lost")
-    assert ends(outputs) == [EndAttempt("j", 0, 0, NodeId("n1"), "worker n1 was lost")]
+    assert ends(outputs) == [FailAttempt("j", 0, NodeId("n1"), 0, "worker n1 was lost")]
     assert leases(outputs, "n2") == []  # not before the attempt is counted
     woken = world.fail(ends(outputs)[0])
     assert [(x.task, x.attempt) for x in leases(woken, "n2")] == [(0, 1)]
