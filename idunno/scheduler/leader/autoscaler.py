@@ -114,7 +114,7 @@ class Autoscaler:
     def _apply(self, change: Change, now_ms: int) -> None:
         dispatch, (model, version) = self._dispatch, change.key
         if isinstance(change, Shortage):
-            dispatch.decisions.record(dispatch.wall_ms, f"{model} v{version}: {change.why}", model)
+            dispatch.decisions.record(f"{model} v{version}: {change.why}", model)
             return
         self._changed_ms[change.key] = now_ms
         if isinstance(change, Move):
@@ -127,4 +127,4 @@ class Autoscaler:
         what = f"keeps {model} v{version} loaded, processes: {change.processes}"
         if not change.processes:
             what = f"may unload {model} v{version}"
-        dispatch.decisions.record(dispatch.wall_ms, f"{name} {what}: {change.why}", model, change.node)
+        dispatch.decisions.record(f"{name} {what}: {change.why}", model, change.node)

@@ -86,5 +86,5 @@ class JobCuts:
     async def _write(self, command: CutJob, model: str, why: str) -> bool:
         is_cut = bool((await self._proposals.write(command)).changed)
         if is_cut:
-            self._dispatch.decisions.record(self._dispatch.wall_ms, why, model, command.job)
+            self._dispatch.decisions.record(why, model, command.job)
         return is_cut

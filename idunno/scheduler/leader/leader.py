@@ -64,7 +64,7 @@ class SchedulerLeader:
         self.term, self.me = term, me
         self._cluster, self._members, self._config, self._machine_ms = cluster, members, config, machine_ms
         self._loop = asyncio.get_running_loop()
-        self.decisions = Decisions()
+        self.decisions = Decisions(machine_ms)
         self._ready = LedgerReady(cluster)
         gpus = GpuBudget(self._gpu_need, self._gpu_sizes)
         self.dispatch = Dispatch(self._now(), self._may_hold_tasks(), self.decisions, self._ready, gpus)
@@ -82,7 +82,7 @@ class SchedulerLeader:
         # turn.
         self._presence_due = self._changes_due = True
         self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank)
-        self.proposals = Proposals(cluster, me, self.decisions, machine_ms, timeout_s=config.propose_s)
+        self.proposals = Proposals(cluster, me, self.decisions, timeout_s=config.propose_s)
         self.holders = ModelHolders(
             cluster,
             me,
@@ -215,12 +215,10 @@ class SchedulerLeader:
             return
         if not are_used_up(attempts, record) and self._ready.attempts(record.job, task) < 0:
             return  # the task ended with this attempt: no worker can read the input
-        self._set_wall_time()
         self.dispatch.verdicts.record_attempt(record.model, record.job, task, None, attempts[-1].error, self._now())
 
     def task_completed(self, job: str, task: int, node: NodeId, rows: int, errors: int) -> None:
         """`node` has completed the task, `errors` of its rows with an error."""
-        self._set_wall_time()
         if not errors:
             self.dispatch.poison.drop(job, task)
         model = self._cluster.machine.ledger.job(job).model
@@ -280,7 +278,6 @@ class SchedulerLeader:
         # The poll is open before the core is called, because the core's outputs may respond to this
         # very poll.
         with self._polls.opened(request) as poll:
-            self._set_wall_time()
             for item in request.held:
                 self._open_old(item.job)
             self._execute(self.dispatch.poll(request, record.name, record.slots, self._now()))
@@ -290,9 +287,6 @@ class SchedulerLeader:
 
     def _now(self) -> int:
         return int(self._loop.time() * 1000)
-
-    def _set_wall_time(self) -> None:
-        self.dispatch.wall_ms = self._machine_ms()
 
     def _rank(self, node: NodeId, model: str, version: int) -> Rank:
         worker = self.dispatch.workers.get(node)
@@ -348,7 +342,6 @@ class SchedulerLeader:
         return (workers & present) - gone
 
     def _on_worker_lost(self, node: NodeId, why: str) -> None:
-        self._set_wall_time()
         self._execute(self.dispatch.lost(node, why))
         self._execute(self.dispatch.stop_awaiting(node, self._now()))
 
@@ -382,7 +375,6 @@ class SchedulerLeader:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._loop.call_later(until_beat_s(self._config.tick_s), self._tick)
-        self._set_wall_time()
         self._check_pauses()  # one may have ended
         self._execute(self.dispatch.tick(self._now()))
         for key, end in list(self._pending_ends.items()):
@@ -395,7 +387,6 @@ class SchedulerLeader:
 
     def _check(self) -> None:
         self._check_handle = None
-        self._set_wall_time()
         self._open_old_batch()
         self._execute(self.dispatch.wake(self._now()))
         if self._changes_due:

@@ -22,10 +22,8 @@ Subject: TypeAlias = tuple[Hashable, ...]
 
 
 class Proposals:
-    def __init__(
-        self, cluster: Cluster, me: NodeId, decisions: Decisions, machine_ms: Callable[[], int], *, timeout_s: float
-    ) -> None:
-        self._cluster, self._decisions, self._machine_ms, self._timeout_s = cluster, decisions, machine_ms, timeout_s
+    def __init__(self, cluster: Cluster, me: NodeId, decisions: Decisions, *, timeout_s: float) -> None:
+        self._cluster, self._decisions, self._timeout_s = cluster, decisions, timeout_s
         self._actor = Actor(me, Role.NODE)
         self._tasks: dict[Subject, asyncio.Task[bool]] = {}
         self._stopped = False
@@ -71,7 +69,7 @@ class Proposals:
         what = type(command).__struct_config__.tag
         state = f" {command.presence}" if isinstance(command, SetPresence) else f" {command.model} v{command.version}"
         why = f"{what}{state} {self._cluster.machine.roster.name(command.node)}: {command.reason}"
-        self._decisions.record(self._machine_ms(), why, *about)
+        self._decisions.record(why, *about)
         log.info("scheduler decided", extra={"what": str(what), "node": command.node, "reason": why})
         return bool((await self.write(command)).changed)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -32,22 +33,21 @@ class Decided(msgspec.Struct, frozen=True):
 
 
 class Decisions:
-    def __init__(self) -> None:
+    def __init__(self, wall_ms: Callable[[], int] = lambda: 0) -> None:
+        """`wall_ms`: the clock whose time is written into decisions, for display."""
+        self._wall_ms = wall_ms
         # By subject, then by kind.
         self._about: OrderedDict[str, OrderedDict[str, Decided]] = OrderedDict()
 
-    def record(self, at_ms: int, why: str, *about: str, error: str = "") -> None:
+    def record(self, why: str, *about: str, error: str = "") -> None:
         """Record the decision `why` for each subject in `about` (a model's name, or the id of a job
         or node)."""
         kind = _NUMBER.sub("#", f"{why}; {error}")
+        at_ms = self._wall_ms()
         for key in about:
-            kept = self._about.get(key)
-            if kept is None:
-                kept = self._about[key] = OrderedDict()
-                if len(self._about) > ABOUT_MAX:
-                    self._about.popitem(last=False)
-            else:
-                self._about.move_to_end(key)
+            kept = self._about[key] = self._about.pop(key, None) or OrderedDict()
+            if len(self._about) > ABOUT_MAX:
+                self._about.popitem(last=False)
             alike = kept.pop(kind, None)
             kept[kind] = Decided(at_ms, about, why, alike.times + 1 if alike is not None else 1, error)
             if len(kept) > DECISIONS_KEPT:

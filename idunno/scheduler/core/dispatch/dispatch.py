@@ -51,8 +51,7 @@ LEASES_MAX: Final = 64
 
 
 class Dispatch:
-    """The deterministic dispatcher of one term. Times are in ms of one monotonic clock; `wall_ms`
-    is only written into decisions, for display."""
+    """The deterministic dispatcher of one term. Times are in ms of one monotonic clock."""
 
     def __init__(
         self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready, gpus: GpuBudget = NO_GPUS
@@ -70,10 +69,9 @@ class Dispatch:
         self.paused: frozenset[NodeId] = frozenset()
         self._holders: dict[str, set[NodeId]] = {}  # model -> workers that have it ready
         self.verdicts = Verdicts(
-            self.health, self.poison, ready, self._holders, self._name, lambda node: node in self.paused, self._record
+            self.health, self.poison, ready, self._holders, self._name, lambda node: node in self.paused, decisions
         )
         self.decisions = decisions
-        self.wall_ms = 0
         self._planning: dict[str, int] = {}  # client -> plannings in flight
         self._awaited = set(awaited)
         self._grace_until_ms = now_ms + GRACE_MS
@@ -229,7 +227,7 @@ class Dispatch:
             worker.leases.clear()
             ended = [lease for lease in held if not lease.reporting and not self.backups.drop_copy(lease)]
             outputs += [self._end_attempt(lease, why) for lease in ended]
-            self._record(f"{why}: {len(held)} of its tasks were given back", node)
+            self.decisions.record(f"{why}: {len(held)} of its tasks were given back", node)
         return outputs
 
     def stop_awaiting(self, node: NodeId, now_ms: int) -> list[Output]:
@@ -351,7 +349,7 @@ class Dispatch:
             self.switching.on_lease(worker.node, self._key(pick.head), pick.queries / weight, now_ms)
             if pick.task != PLAN:
                 self.switching.starved.on_lease(*self._key(pick.head), pick.queries, now_ms)
-            self._record(
+            self.decisions.record(
                 f"{lease.label} of job {pick.head.job}, attempt {pick.attempt + 1}, went to "
                 f"{worker.name}: {model} comes first of {len(order)} models with work, "
                 f"{self.queues.ready_of_model(model)} more of its tasks are ready, and it is "
@@ -459,7 +457,7 @@ class Dispatch:
                 continue
             self._lease(pick, worker, now_ms)
             kept.add(key)
-            self._record(
+            self.decisions.record(
                 f"task {item.task} of job {item.job} stays with {worker.name}, which has worked "
                 "on it since before this leader",
                 pick.head.job,
@@ -488,7 +486,7 @@ class Dispatch:
         near = (one for one in able if is_worth_a_load or self.switching.has(one.node, model))
         if not any(self._may_take_over(one, lease, now_ms) for one in near):
             return False
-        self._record(
+        self.decisions.record(
             f"{lease.label} of job {lease.head.job} was taken back from {self._name(lease.node)}: it has waited there "
             f"for {lease.queued_ms // 1000} s, and another worker is idle",
             model,
@@ -511,7 +509,7 @@ class Dispatch:
             worker.waiting = False
             outputs.append(PollResult(worker.node, ((copy, version),)))
             first = self.leases[copy.head.job, copy.task]
-            self._record(
+            self.decisions.record(
                 f"task {copy.task} of job {copy.head.job} went to {worker.name}, too: {self._name(first.node)} has "
                 f"computed it for {first.computing_ms(now_ms) // 1000} s, and such tasks take less",
                 copy.head.model,
@@ -557,6 +555,3 @@ class Dispatch:
     def _name(self, node: NodeId) -> str:
         worker = self.workers.get(node)
         return worker.name if worker is not None else node
-
-    def _record(self, why: str, *about: str, error: str = "") -> None:
-        self.decisions.record(self.wall_ms, why, *about, error=error)

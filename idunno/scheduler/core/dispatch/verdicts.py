@@ -2,22 +2,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
+from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.dispatch.health import Exclusion, Health
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, PLAN, Ready
 
 
-class Record(Protocol):
-    def __call__(self, why: str, *about: str, error: str = "") -> None: ...
-
-
 class Verdicts:
-    """`holders`: for each model the workers that have it ready; the dispatcher keeps it up to date.
-    `record`: records a decision."""
+    """`holders`: for each model the workers that have it ready; the dispatcher updates it."""
 
     def __init__(
         self,
@@ -27,10 +22,10 @@ class Verdicts:
         holders: dict[str, set[NodeId]],
         name: Callable[[NodeId], str],
         is_paused: Callable[[NodeId], bool],
-        record: Record,
+        decisions: Decisions,
     ) -> None:
         self._health, self._poison, self._ready, self._holders = health, poison, ready, holders
-        self._name, self._is_paused, self._record = name, is_paused, record
+        self._name, self._is_paused, self._decisions = name, is_paused, decisions
         self._reported: dict[tuple[NodeId, str], Exclusion] = {}
 
     def record_attempt(self, model: str, job: str, task: int, done_by: NodeId | None, error: str, now_ms: int) -> None:
@@ -46,7 +41,7 @@ class Verdicts:
         if done_by is None:
             what = "planning" if task == PLAN else f"task {task}"
             names = ", ".join(sorted(self._name(node) for node in failed_on))
-            self._record(
+            self._decisions.record(
                 f"{what} of job {job} failed on {names}; {self._describe_retry(job, task)}",
                 job,
                 *sorted(failed_on),
@@ -57,10 +52,12 @@ class Verdicts:
         before, self._reported = self._reported, {(one.node, one.model): one for one in self.excluded()}
         for node, about in sorted(self._reported.keys() - before.keys()):
             one = self._reported[node, about]
-            self._record(f"{self._name(node)} {one.why(now_ms)}", node, about or model, error=one.error)
+            self._decisions.record(f"{self._name(node)} {one.why(now_ms)}", node, about or model, error=one.error)
         for node, about in sorted(before.keys() - self._reported.keys()):
             if not self._is_paused(node):
-                self._record(f"{self._name(node)} gets tasks of {about or 'all models'} again", node, about or model)
+                self._decisions.record(
+                    f"{self._name(node)} gets tasks of {about or 'all models'} again", node, about or model
+                )
 
     def _describe_retry(self, job: str, task: int) -> str:
         attempts = self._ready.attempts(job, task)

@@ -82,15 +82,16 @@ def test_how_many_queries_make_a_task(queries: int, query_us: int, workers: int,
 
 
 def test_decisions_about_many_things_are_bounded_and_those_that_are_alike_counted() -> None:
-    decisions = Decisions()
+    n = 0
+    decisions = Decisions(lambda: n)
     for n in range(2 * ABOUT_MAX):
-        decisions.record(n, "because", f"job-{n}", "model")
-        decisions.record(n, "because", f"job-{n}", "model")
+        decisions.record("because", f"job-{n}", "model")
+        decisions.record("because", f"job-{n}", "model")
     assert len(decisions) <= ABOUT_MAX
     assert [(d.at_ms, d.times) for d in decisions.about("model")] == [(2 * ABOUT_MAX - 1, 4 * ABOUT_MAX)]
     assert decisions.about("job-0") == []
     for n in range(2 * DECISIONS_KEPT):
-        decisions.record(n, f"task {n} went to n{n}, 7 wait", "model")
+        decisions.record(f"task {n} went to n{n}, 7 wait", "model")
     assert len(decisions.about("model")) == DECISIONS_KEPT
     assert decisions.about("model")[0].why == "task 39 went to n39, 7 wait"
 
