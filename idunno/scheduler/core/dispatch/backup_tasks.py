@@ -10,13 +10,12 @@
 #         would otherwise go from worker to worker, and never use up an attempt.
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
 import msgspec
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch.leases import Lease, Worker
 from idunno.scheduler.core.dispatch.queues import JobHead
 
@@ -31,14 +30,6 @@ class BackupTasks:
     def __init__(self, workers: dict[NodeId, Worker], leases: dict[TaskKey, Lease]) -> None:
         self._workers, self._leases = workers, leases
         self._copies: dict[TaskKey, Lease] = {}
-        # By worker: what a row of each loaded model costs there, in us.
-        self._costs: dict[NodeId, dict[tuple[str, int], int]] = {}
-
-    def on_poll(self, node: NodeId, loaded: Collection[LoadedModel]) -> None:
-        self._costs[node] = {(one.model, one.version): one.query_us for one in loaded if not one.is_gone}
-
-    def lost(self, node: NodeId) -> None:
-        self._costs.pop(node, None)
 
     def lease_at(self, job: str, task: int, node: NodeId) -> Lease | None:
         """The copy of the task that `node` has."""
@@ -67,14 +58,14 @@ class BackupTasks:
         if other is not lease:
             self._leases[key] = other
         self._leases[key].has_failed |= has_failed
-        self._remove(key, lease)
+        self.detach(key, lease)
         return True
 
     def end(self, job: str, task: int) -> Lease | None:
         """The task is over. Returns the second copy, if there was one."""
         copy = self._copies.pop((job, task), None)
         if copy is not None:
-            self._remove((job, task), copy)
+            self.detach((job, task), copy)
         return copy
 
     def idle_workers(self) -> list[Worker]:
@@ -105,12 +96,13 @@ class BackupTasks:
     def _cost_us(self, worker: Worker, key: tuple[str, int]) -> int:
         """What a row costs on that worker; 0: it has not loaded the model, or nobody has measured
         it."""
-        here = self._costs.get(worker.node, {}).get(key)
+        here = worker.query_us.get(key)
         if here is None or key[1] not in worker.ready.get(key[0], ()):
             return 0
-        return here or min((costs[key] for costs in self._costs.values() if costs.get(key)), default=0)
+        return here or min((one.query_us[key] for one in self._workers.values() if one.query_us.get(key)), default=0)
 
-    def _remove(self, key: TaskKey, lease: Lease) -> None:
+    def detach(self, key: TaskKey, lease: Lease) -> None:
+        """Remove this copy from its worker's leases."""
         worker = self._workers.get(lease.node)
         if worker is not None and worker.leases.get(key) is lease:
             del worker.leases[key]

@@ -190,7 +190,7 @@ class Dispatch:
         worker.free, worker.has_spare = max(0, min(LEASES_MAX, polled.free)), polled.has_spare
         drop, requeued = self._reconcile(worker, polled.held, now_ms)
         at_work = [self._key(lease.head) for lease in worker.leases.values()]
-        self.backups.on_poll(worker.node, polled.loaded or ())
+        worker.query_us = {(one.model, one.version): one.query_us for one in polled.loaded or () if not one.is_gone}
         self.switching.on_poll(worker.node, polled.loaded, at_work, now_ms, memory=polled.memory, room=polled.room)
         outputs += self._end_wait_for(worker.node, now_ms)
         worker.waiting = True  # only now, because its response must carry `drop`
@@ -217,7 +217,6 @@ class Dispatch:
         outputs: list[Output] = []
         self.switching.lost(node)
         self.kept.lost(node)
-        self.backups.lost(node)
         if worker is not None:
             self._set_models(worker, {})
             # If the worker is alive after all, its poll must not wait on, because this scheduler
@@ -411,9 +410,7 @@ class Dispatch:
     def _end_lease(self, lease: Lease) -> None:
         key = (lease.head.job, lease.task)
         del self.leases[key]
-        worker = self.workers.get(lease.node)
-        if worker is not None and worker.leases.get(key) is lease:
-            del worker.leases[key]
+        self.backups.detach(key, lease)
         if lease.task == PLAN and not lease.head.is_dataset:
             left = self._planning[lease.head.client] - 1
             if left:

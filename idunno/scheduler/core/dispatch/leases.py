@@ -49,6 +49,7 @@ class Worker(msgspec.Struct):
     has_spare: bool = False
     waiting: bool = False  # a poll of the worker is open
     leases: dict[tuple[str, int], Lease] = msgspec.field(default_factory=dict)
+    query_us: dict[tuple[str, int], int] = msgspec.field(default_factory=dict)  # a row of each loaded version
 
     def has_ready(self, versions: Iterable[tuple[str, int]]) -> bool:
         return all(version in self.ready.get(model, ()) for model, version in versions)
