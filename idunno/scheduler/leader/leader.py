@@ -159,16 +159,14 @@ class SchedulerLeader:
         self._present = now
         self._check_pauses()
         self.holders.check_all()
-        self._presence_due = True
-        self._schedule_check()
+        self.recheck_members()
 
     def member_changed(self, changed: Changed) -> None:
         """Record what membership reports. The leases of a lost worker come back before the roster
         shows the loss."""
         if (member := changed.member).state in GONE_STATES:
             self._on_worker_lost(member.node, f"worker {member.name} is {member.state}: {changed.reason}")
-        self._presence_due = True
-        self._schedule_check()
+        self.recheck_members()
 
     def recheck_members(self) -> None:
         self._presence_due = True

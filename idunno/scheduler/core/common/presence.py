@@ -43,9 +43,8 @@ class Presence:
         this at each change and twice a second."""
         members = {member.node: member for member in view}
         commands: list[SetPresence] = []
-        known: set[NodeId] = set()
+        seen_before, self._seen_since = self._seen_since, {}
         for record in roster:
-            known.add(record.node)
             member = members.get(record.node)
             state, boot = (
                 (member.state, member.boot) if member is not None and member.boot >= 0 else ("unseen", record.boot)
@@ -56,14 +55,13 @@ class Presence:
                 state, boot = "newer", record.boot
             if record.node == self._me:  # this node decides here, so it is alive
                 state, boot = "active", record.boot
-            before = self._seen_since.get(record.node)
+            before = seen_before.get(record.node)
             if before is None or before[:2] != (state, boot):
-                before = self._seen_since[record.node] = (state, boot, now_ms)
+                before = (state, boot, now_ms)
+            self._seen_since[record.node] = before
             command = _verdict(record, state, boot, now_ms - before[2], member.reason if member is not None else "")
             if command is not None:
                 commands.append(command)
-        for gone in self._seen_since.keys() - known:
-            del self._seen_since[gone]
         return commands
 
 

@@ -16,6 +16,7 @@
 #         if another worker is idle. That ends no attempt.
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
@@ -72,15 +73,13 @@ class Dispatch:
             self.health, self.poison, ready, self._holders, self._name, lambda node: node in self.paused, decisions
         )
         self.decisions = decisions
-        self._planning: dict[str, int] = {}  # client -> plannings in flight
-        self._awaited = set(awaited)
+        self._planning = Counter[str]()  # client -> plannings in flight
+        self.awaited = set(awaited)  # the workers that have not reported yet what they hold
         self._grace_until_ms = now_ms + GRACE_MS
-        self.recovering = bool(self._awaited)
 
     @property
-    def awaited(self) -> frozenset[NodeId]:
-        """The workers that have not reported yet what they hold."""
-        return frozenset(self._awaited)
+    def recovering(self) -> bool:
+        return bool(self.awaited)
 
     # -- jobs --------------------------------------------------------------------------------------
 
@@ -192,7 +191,7 @@ class Dispatch:
         at_work = [self._key(lease.head) for lease in worker.leases.values()]
         worker.query_us = {(one.model, one.version): one.query_us for one in polled.loaded or () if not one.is_gone}
         self.switching.on_poll(worker.node, polled.loaded, at_work, now_ms, memory=polled.memory, room=polled.room)
-        outputs += self._end_wait_for(worker.node, now_ms)
+        outputs += self.stop_awaiting(worker.node, now_ms)
         worker.waiting = True  # only now, because its response must carry `drop`
         outputs += self._fill_poll(worker, now_ms, drop)
         return outputs + self.wake(now_ms) if requeued else outputs
@@ -230,8 +229,11 @@ class Dispatch:
         return outputs
 
     def stop_awaiting(self, node: NodeId, now_ms: int) -> list[Output]:
-        """The node failed, so a new leader need not wait for it to report what it holds."""
-        return self._end_wait_for(node, now_ms)
+        """The node has reported what it holds, or has failed, so a new leader need not wait."""
+        if node not in self.awaited:
+            return []
+        self.awaited.remove(node)
+        return [] if self.awaited else self._end_recovery(now_ms)
 
     def tick(self, now_ms: int) -> list[Output]:
         """End the grace period when it is over, and give back the tasks of silent workers. Call
@@ -241,8 +243,7 @@ class Dispatch:
         self.queues.clock.level({model for model in self.queues.clock if model not in self._holders})
         self.switching.starved.tick(lambda model: len(self._holders.get(model, ())), now_ms)
         if self.recovering and now_ms >= self._grace_until_ms:
-            self._awaited.clear()
-            outputs += self._end_wait_for(None, now_ms)
+            outputs += self._end_recovery(now_ms)
         silent = [w for w in self.workers.values() if now_ms - w.polled_ms > SILENT_MS]
         for worker in sorted(silent, key=lambda w: w.node):
             outputs += self.lost(worker.node, f"worker {worker.name} has not polled for {SILENT_MS // 1000} s")
@@ -404,7 +405,7 @@ class Dispatch:
             self.queues.defer_charges(head.job)
         self.queues.charge(pick)
         if pick.task == PLAN and not head.is_dataset:
-            self._planning[head.client] = self._planning.get(head.client, 0) + 1
+            self._planning[head.client] += 1
         return lease
 
     def _end_lease(self, lease: Lease) -> None:
@@ -412,11 +413,7 @@ class Dispatch:
         del self.leases[key]
         self.backups.detach(key, lease)
         if lease.task == PLAN and not lease.head.is_dataset:
-            left = self._planning[lease.head.client] - 1
-            if left:
-                self._planning[lease.head.client] = left
-            else:
-                del self._planning[lease.head.client]
+            self._planning -= Counter([lease.head.client])
 
     def _end_attempt(self, lease: Lease, why: str) -> FailAttempt:
         lease.ended = True
@@ -530,14 +527,8 @@ class Dispatch:
         copy = self.backups.end(job, task)
         return self._revoke(copy) if copy is not None and not copy.reporting else []
 
-    def _end_wait_for(self, node: NodeId | None, now_ms: int) -> list[Output]:
-        if not self.recovering:
-            return []
-        if node is not None:
-            self._awaited.discard(node)
-        if self._awaited:
-            return []
-        self.recovering = False
+    def _end_recovery(self, now_ms: int) -> list[Output]:
+        self.awaited.clear()
         self.queues.release()
         return self.wake(now_ms)
 

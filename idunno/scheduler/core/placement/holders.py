@@ -81,12 +81,7 @@ def first_workers(wanted: int, nodes: list[NodeId], load: Mapping[NodeId, int], 
 
 def model_load(models: Iterable[ModelRecord]) -> dict[NodeId, int]:
     """How many models each node is assigned."""
-    load: dict[NodeId, int] = {}
-    for record in models:
-        for worker in record.workers:
-            if worker.state != "failed":
-                load[worker.node] = load.get(worker.node, 0) + 1
-    return load
+    return Counter(worker.node for record in models for worker in record.workers if worker.state != "failed")
 
 
 def unload(record: ModelRecord, why: str) -> list[Assign | Unassign]:
