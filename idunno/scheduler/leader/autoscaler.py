@@ -7,9 +7,10 @@ from typing import Final
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
+from idunno.scheduler.core.common.messages import Key
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
-from idunno.scheduler.core.placement.demand import Key, RecentDemand, Use
+from idunno.scheduler.core.placement.demand import RecentDemand, Use
 from idunno.scheduler.core.placement.placement import Change, Keep, Move, Shortage, State, Version, Worker, place
 from idunno.scheduler.leader.model_holders import ModelHolders
 

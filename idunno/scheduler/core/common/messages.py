@@ -14,6 +14,8 @@ from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.needs import ANY_NODE, Needs
 from idunno.wire.calls import Empty, Method, Role
 
+Key: TypeAlias = tuple[str, int]  # model, version
+
 
 class Lease(msgspec.Struct, frozen=True):
     """A task that is leased to a worker. Task -1: count the rows of the job's input (PlanDone)."""

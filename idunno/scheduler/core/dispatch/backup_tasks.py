@@ -11,19 +11,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
 from idunno.base.ids import NodeId
+from idunno.scheduler.core.dispatch.health import TaskKey
 from idunno.scheduler.core.dispatch.leases import Lease, Worker
 from idunno.scheduler.core.dispatch.queues import JobHead
 
 STRAGGLER_FACTOR: Final = 3
 SLOW_MS: Final = 2_000
 """The time after which a task counts as slow. Workers are checked only once a second."""
-
-TaskKey: TypeAlias = tuple[str, int]  # job, task
 
 
 class BackupTasks:

@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.common.messages import LoadedModel
+from idunno.scheduler.core.common.messages import Key, LoadedModel
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE, FairClock
 from idunno.scheduler.core.dispatch.late_models import StarvedModels
 from idunno.scheduler.core.dispatch.turn_length import WorkerSpeed, lead_max_ms
@@ -49,8 +49,6 @@ their tasks are long."""
 LONG_AGO_MS: Final = 1_000_000
 MEASURED_MAX: Final = 10_000
 """Versions whose measurements are kept. One that is still loaded is reported again."""
-
-Key: TypeAlias = tuple[str, int]  # model, version
 
 
 class Choice(NamedTuple):

@@ -15,14 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import ModelRecord, awaits_example, deployer_of
-from idunno.scheduler.core.common.messages import Assignment
+from idunno.scheduler.core.common.messages import Assignment, Key
 
 ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
 """The limit for a node's assignments: half of a response, because the leases are in it too."""
@@ -36,9 +36,6 @@ class _Entry(msgspec.Struct, frozen=True):
     # Model, version, and since when a report of the worker is awaited; negative while others load
     # first.
     mark: tuple[str, int, int]
-
-
-_Key: TypeAlias = tuple[str, int]  # model, version
 
 
 class Rank(NamedTuple):
@@ -58,8 +55,8 @@ class Assigned:
         """`versions`: those of one model stand together. `rank`: returns how well a worker can load
         that version of a model now. None: all alike."""
         self._rank = rank
-        self._entries: dict[NodeId, dict[_Key, _Entry]] = {}
-        self._workers: dict[str, list[tuple[NodeId, _Key]]] = {}  # the workers of each model
+        self._entries: dict[NodeId, dict[Key, _Entry]] = {}
+        self._workers: dict[str, list[tuple[NodeId, Key]]] = {}  # the workers of each model
         # What `of` returns, until it changes.
         self._cache: dict[NodeId, tuple[int, list[Assignment]]] = {}
         for model, records in groupby(versions, attrgetter("model")):

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from idunno.base.ids import NodeId
-
-Key: TypeAlias = tuple[str, int]  # model, version
+from idunno.scheduler.core.common.messages import Key
 
 
 class Holding(NamedTuple):

@@ -7,18 +7,16 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Iterable
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.common.messages import Demand
+from idunno.scheduler.core.common.messages import Demand, Key
 from idunno.scheduler.core.common.rates import WINDOW_MS
 
 RECENT_MS: Final = 2_500
 """The age up to which a report is current: two intervals, and half a second for transit."""
 HISTORY_MS: Final = 30_000
 """How long reports are kept. A shorter lull does not scale a model down."""
-
-Key: TypeAlias = tuple[str, int]  # model, version
 
 
 class Use(NamedTuple):

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from idunno.base.ids import NodeId
-
-Key: TypeAlias = tuple[str, int]  # model, version
+from idunno.scheduler.core.common.messages import Key
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from idunno.base.ids import NodeId
-from idunno.scheduler.core.common.messages import Kept
-from idunno.scheduler.core.placement.demand import Key
+from idunno.scheduler.core.common.messages import Kept, Key
 from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 
 

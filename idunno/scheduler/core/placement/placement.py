@@ -26,8 +26,9 @@ from typing import Final, TypeAlias
 import msgspec
 
 from idunno.base.ids import NodeId
+from idunno.scheduler.core.common.messages import Key
 from idunno.scheduler.core.common.rates import WINDOW_MS
-from idunno.scheduler.core.placement.demand import RECENT_MS, Key, Use
+from idunno.scheduler.core.placement.demand import RECENT_MS, Use
 from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 from idunno.scheduler.core.placement.holders import spread
 from idunno.scheduler.core.placement.load_costs import RESIDENCY_LOADS, format_size
