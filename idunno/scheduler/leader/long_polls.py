@@ -7,19 +7,21 @@
 from __future__ import annotations
 
 import asyncio
+from weakref import WeakValueDictionary
+
+from idunno.base.tasks import is_set_within
 
 
 class Waiters:
     def __init__(self, waiters_max: int) -> None:
         self._max = waiters_max
-        self._waiting: dict[str, set[asyncio.Future[None]]] = {}
+        self._waiting: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()  # held by their calls
         self._count = 0
 
     def notify(self, key: str) -> None:
         """Wake all calls that wait for `key`."""
-        for future in self._waiting.pop(key, ()):
-            if not future.done():
-                future.set_result(None)
+        if (event := self._waiting.pop(key, None)) is not None:
+            event.set()
 
     async def wait(self, key: str, timeout_s: float) -> bool:
         """Returns True when `key` was signalled; False on timeout, or when too many calls
@@ -30,22 +32,11 @@ class Waiters:
         """
         if timeout_s <= 0 or self._count >= self._max:
             return False
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(key, set()).add(future)
         self._count += 1
         try:
-            async with asyncio.timeout(timeout_s):
-                await future
-        except TimeoutError:
-            return False
+            return await is_set_within(self._waiting.setdefault(key, asyncio.Event()), timeout_s)
         finally:
             self._count -= 1
-            others = self._waiting.get(key)
-            if others is not None:
-                others.discard(future)
-                if not others:
-                    del self._waiting[key]
-        return True
 
     def close(self) -> None:
         """Wake all waiting calls."""
