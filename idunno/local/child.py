@@ -56,10 +56,9 @@ class _Server:
             message, data = receive(self._connection)
             try:
                 if isinstance(message, Load):
-                    folder = Path(message.folder)
                     if message.kind not in WITHOUT_CODE:  # those need no trust, and a variable can load code
-                        set_variables(folder, {})
-                    model = InProcess(message.kind, folder, message.threads, message.signature, self._report)
+                        set_variables(Path(message.folder), {})
+                    model = InProcess(message, self._report)
                     send(self._connection, Loaded(model.signature, model.execution))
                 else:
                     assert isinstance(message, Run)

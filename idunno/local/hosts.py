@@ -44,7 +44,7 @@ class Host:
         self._kind, self._folder = kind, folder
         different = packages.differences(folder.path)
         try:
-            self._model, self._pid = self._load(signature), os.getpid()
+            self._model, self._pid = place(kind, folder.path, signature), os.getpid()
         except ModelFailed as error:
             where = f"; in {sys.executable} on {socket.gethostname()}, {different}" if different else ""
             raise ModelFailed(f"{name}: {error}{where}") from error.__cause__
@@ -68,7 +68,7 @@ class Host:
             with _loading:
                 if self._pid != os.getpid():
                     self._inherited.append(self._model)  # freeing it might wait for the parent's threads
-                    self._model, self._pid = self._load(self.signature), os.getpid()
+                    self._model, self._pid = place(self._kind, self._folder.path, self.signature), os.getpid()
         found = self._model.run(content, Run(kind, chosen, row_errors))
         return Block(0, found.count, found.outputs, found.errors), found.note
 
@@ -81,9 +81,6 @@ class Host:
                 "`cluster.predictor(NAME, local=True)`"
             )
         return {name: path.read_bytes() for name, path in paths.items()}
-
-    def _load(self, signature: Signature | None) -> Placed:
-        return place(self._kind, self._folder.path, signature)
 
 
 def of_found(key: bytes, name: str, found: FoundModel) -> Host:

@@ -7,15 +7,13 @@ import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.local.messages import Run, RunResult
+from idunno.local.messages import Load, Run, RunResult
 from idunno.models import options
 from idunno.models.batching import Reason
-from idunno.models.signature import Signature
 from idunno.runner.adapters.predictor import PredictorModel
 from idunno.runner.encoders.blocks import output_columns
 from idunno.runner.load import load_model
@@ -28,23 +26,17 @@ REENTRANT: Final = frozenset(("lightgbm", "catboost", "onnx"))
 class InProcess:
     """Raises what `load_model` raises. `heartbeat`: as in a CallContext."""
 
-    def __init__(
-        self,
-        kind: str,
-        folder: Path,
-        threads: int,
-        signature: Signature | None,
-        heartbeat: Callable[[float], None] | None = None,
-    ) -> None:
+    def __init__(self, load: Load, heartbeat: Callable[[float], None] | None = None) -> None:
+        signature = load.signature
         if signature is not None and signature.batching.reason is not Reason.LOAD_CRASHED:
             signature = replace(signature, execution="")  # a worker without the kernel does not decide for this one
-        model = load_model(kind, str(folder), threads, signature)
+        model = load_model(load.kind, load.folder, load.threads, signature)
         predictor = model.inner.predictor if isinstance(model.inner, PredictorModel) else None
         self.signature = model.signature
         self.execution = (predictor.execution if predictor is not None else "") or model.signature.execution
         is_compiled = predictor is not None and predictor.fast is not None
-        is_reentrant = is_compiled or kind in REENTRANT
-        self.threads = threads if is_compiled else 1
+        is_reentrant = is_compiled or load.kind in REENTRANT
+        self.threads = load.threads if is_compiled else 1
         """How many calls to make at once. A library has its own threads, a compiled model none."""
         self._turn: AbstractContextManager[object] = nullcontext() if is_reentrant else threading.Lock()
         self._new_runner = partial(BatchRunner, lambda: model, heartbeat, rows_max=sys.maxsize)

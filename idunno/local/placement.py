@@ -12,6 +12,7 @@ from idunno.features.secrets.runner import variables_of
 from idunno.local.forks import may_have_lost_threads
 from idunno.local.in_child import InChild
 from idunno.local.in_process import InProcess
+from idunno.local.messages import Load
 from idunno.models.kinds.contents import pieces
 from idunno.models.signature import Signature
 from idunno.runtimes.sklearn.load import is_alone
@@ -32,7 +33,7 @@ def place(kind: str, folder: Path, signature: Signature | None) -> Placed:
             import_module("onnxruntime").disable_telemetry_events()
         finally:
             del os.environ[NO_TELEMETRY]
-    return InProcess(kind, folder, _threads(), signature)
+    return InProcess(Load(kind, str(folder), _threads(), signature))
 
 
 def _fits_in_process(kind: str, folder: Path) -> bool:
