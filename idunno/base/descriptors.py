@@ -205,10 +205,7 @@ def _fill(into: memoryview, views: list[memoryview]) -> int:
         taken = min(len(first), len(into) - filled)
         into[filled : filled + taken] = first[:taken]
         filled += taken
-        if taken < len(first):
-            views[0] = first[taken:]
-        else:
-            del views[0]
+        _take(views, taken)
     return filled
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
-from typing import IO
 
 from idunno.client.connection.base import Base
 from idunno.client.files.local_files import is_replaceable, replacing_aside
@@ -16,18 +15,14 @@ from idunno.sdfs.core.api import FileInfo
 from idunno.sdfs.core.block_id import block_id
 
 
-def has_content(file: IO[bytes], stored: FileInfo) -> bool:
-    """Whether `file`, which is as long as `stored`, has the same bytes."""
-    if stored.content is not None:
-        return file.read() == stored.content
-    return all(block_id(file.read(block.size)) == block.block for block in stored.blocks)
-
-
 def _is_copy(path: Path, stored: FileInfo) -> bool:
+    """Whether the local file has the same bytes."""
     if path.stat().st_size != stored.size:
         return False
     with path.open("rb") as file:
-        return has_content(file, stored)
+        if stored.content is not None:
+            return file.read() == stored.content
+        return all(block_id(file.read(block.size)) == block.block for block in stored.blocks)
 
 
 async def is_input_of(client: Base, job: str, path: Path) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import math
 import zlib
@@ -13,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.tasks import for_each
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
@@ -170,11 +170,10 @@ async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Ent
     """A file that cannot be read gets its error, so that the others go on."""
     layouts: dict[str, Layout | str] = {}
     transient: list[IdunnoError] = []
-    left = iter(files)
     is_last_attempt = are_used_up([*run.record.plan_attempts, Attempt(run.node, "")], run.record)
 
-    async def work() -> None:
-        while not transient and (file := next(left, None)) is not None:
+    async def work(file: Entry) -> None:
+        if not transient:
             try:
                 layouts[file.name] = await source.layout(
                     file, source.piece([file], inputs.partitions[folder_of(file.name)])
@@ -184,9 +183,7 @@ async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Ent
                 if not isinstance(error, InvalidArgument) and not is_last_attempt:
                     transient.append(error)
 
-    async with asyncio.TaskGroup() as group:
-        for _ in range(OPENED_AT_ONCE):
-            group.create_task(work())
+    await for_each(files, work, OPENED_AT_ONCE)
     if transient:
         raise transient[0]
     return layouts
