@@ -18,7 +18,7 @@ import os
 import struct
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from typing import Final
 
@@ -237,10 +237,15 @@ def start_writing(descriptor: int, offset: int, length: int) -> None:
         sync_file_range(descriptor, offset, length, _WRITE)
 
 
-def sync_directory(full: str) -> None:
-    """Make the names in a directory durable."""
-    descriptor = os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+@contextlib.contextmanager
+def closing_descriptor(descriptor: int) -> Iterator[int]:
     try:
-        os.fsync(descriptor)
+        yield descriptor
     finally:
         os.close(descriptor)
+
+
+def sync_directory(full: str) -> None:
+    """Make the names in a directory durable."""
+    with closing_descriptor(os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as descriptor:
+        os.fsync(descriptor)

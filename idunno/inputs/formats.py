@@ -16,7 +16,7 @@ from typing import IO, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from idunno.base.descriptors import write
+from idunno.base.descriptors import closing_descriptor, write
 from idunno.base.errors import InvalidArgument
 from idunno.base.memory_files import memory_file
 from idunno.formats.archive_names import wanted as wanted_member
@@ -358,9 +358,6 @@ def _as_file(content: bytes | memoryview) -> Iterator[str]:
             named.flush()
             yield named.name
         return
-    file = memory_file("input")
-    try:
+    with closing_descriptor(memory_file("input")) as file:
         write(file, 0, [content])
         yield f"/proc/self/fd/{file}"
-    finally:
-        os.close(file)

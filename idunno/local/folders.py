@@ -14,10 +14,11 @@ import tempfile
 import time
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from idunno.base.descriptors import closing_descriptor
 from idunno.base.errors import DeadlineExceeded, PermissionDenied
 from idunno.base.ids import check_file_name
 
@@ -60,13 +61,8 @@ def locked(descriptor: int, wait_s: float, what: str) -> Iterator[None]:
         fcntl.flock(descriptor, fcntl.LOCK_UN)  # closing would leave it to a fork
 
 
-@contextmanager
-def opened(path: Path) -> Iterator[int]:
-    descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
+def opened(path: Path) -> AbstractContextManager[int]:
+    return closing_descriptor(os.open(path, os.O_RDONLY | os.O_NOFOLLOW))
 
 
 class ModelFolder:

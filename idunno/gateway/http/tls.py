@@ -9,7 +9,7 @@ import logging
 import os
 import ssl
 
-from idunno.base.descriptors import write
+from idunno.base.descriptors import closing_descriptor, write
 from idunno.base.memory_files import memory_file
 from idunno.wire.certificates import fingerprint, make_ca
 
@@ -31,12 +31,9 @@ def own_context() -> tuple[ssl.SSLContext, bytes]:
     certificate, key = make_ca()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
-    file = memory_file("idunno-gateway")
-    try:
+    with closing_descriptor(memory_file("idunno-gateway")) as file:
         write(file, 0, [certificate, key])
         context.load_cert_chain(f"/proc/self/fd/{file}")
-    finally:
-        os.close(file)
     return context, fingerprint(certificate)
 
 

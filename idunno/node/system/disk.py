@@ -19,6 +19,7 @@ from typing import Final, ParamSpec, TypeVar
 
 from idunno.base.descriptors import (
     O_DIRECT,
+    closing_descriptor,
     is_direct,
     overwrite_in_place,
     read,
@@ -327,13 +328,14 @@ def replace_file(full: str, data: Buffer, mode: int = 0o600) -> None:
     Called directly, this is for code that runs before there is a loop.
     """
     temporary = f"{full}.new"
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
-    try:
-        with naming(full):
-            write(descriptor, 0, [data])
-            os.fchmod(descriptor, mode)
-            os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    with (
+        closing_descriptor(
+            os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
+        ) as descriptor,
+        naming(full),
+    ):
+        write(descriptor, 0, [data])
+        os.fchmod(descriptor, mode)
+        os.fsync(descriptor)
     os.rename(temporary, full)
     sync_directory(os.path.dirname(full))

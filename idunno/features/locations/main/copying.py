@@ -21,20 +21,12 @@ BUFFER_BYTES: Final = 256 * 1024
 
 
 @contextmanager
-def closing_descriptor(descriptor: int) -> Iterator[int]:
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
-
-
-@contextmanager
 def local_file(path: Path, flags: int) -> Iterator[int]:
     try:
         descriptor = os.open(path, flags | PLAIN)
     except FileNotFoundError:
         raise NotFound(f"the node's file {path.name} is gone: run the job again") from None
-    with closing_descriptor(descriptor):
+    with descriptors.closing_descriptor(descriptor):
         yield descriptor
 
 

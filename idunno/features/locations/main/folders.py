@@ -12,10 +12,11 @@ from os.path import basename, dirname
 from pathlib import Path
 from typing import Final
 
+from idunno.base.descriptors import closing_descriptor
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.base.tasks import for_each, in_thread, stop_if_cancelled
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
-from idunno.features.locations.main.copying import PLAIN, closing_descriptor, copy_range, local_file, os_error
+from idunno.features.locations.main.copying import PLAIN, copy_range, local_file, os_error
 from idunno.features.locations.main.walking import directory_at, entry_at, entry_of, is_empty, sync, walk
 from idunno.jobs.store import (
     ABSENT,

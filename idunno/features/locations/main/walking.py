@@ -14,9 +14,10 @@ from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Final
 
+from idunno.base.descriptors import closing_descriptor
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unavailable
 from idunno.base.tasks import stop_if_cancelled
-from idunno.features.locations.main.copying import closing_descriptor, os_error
+from idunno.features.locations.main.copying import os_error
 from idunno.jobs.store import SPECIAL, Entry, check_count
 from idunno.jobs.urls import FILE, contains
 
