@@ -30,9 +30,8 @@ ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
 
 class _Entry(msgspec.Struct, frozen=True):
     assignment: Assignment
-    bare: Assignment  # without files
     size: int  # bytes of `assignment` in a response
-    bare_size: int
+    bare_size: int  # the same without its files
     # Model, version, and since when a report of the worker is awaited; negative while others load
     # first.
     mark: tuple[str, int, int]
@@ -124,7 +123,7 @@ def _within_limit(entries: list[_Entry]) -> list[Assignment]:
             left_bytes -= more_bytes
             result.append(entry.assignment)
         else:
-            result.append(entry.bare)
+            result.append(msgspec.structs.replace(entry.assignment, files=[]))
     return result
 
 
@@ -149,23 +148,21 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
     assignment = assignment_of(record, is_untried=is_untried)
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))
-    later, bare_later = (msgspec.structs.replace(one, load=False) for one in (assignment, bare))
+    later = msgspec.structs.replace(assignment, load=False)
 
-    def entry(since_ms: int) -> _Entry:
-        return _Entry(assignment, bare, size, bare_size, (record.model, record.version, since_ms))
+    def entry(sent: Assignment, since_ms: int) -> _Entry:
+        return _Entry(sent, size, bare_size, (record.model, record.version, since_ms))
 
-    reported, bare_reported = (msgspec.structs.replace(one, is_reported=True) for one in (assignment, bare))
-    ready = _Entry(reported, bare_reported, size, bare_size, (record.model, record.version, 0))
+    ready = entry(msgspec.structs.replace(assignment, is_reported=True), 0)
     entries: dict[NodeId, _Entry] = {}
     for worker in record.workers:
         if worker.state == "assigned":
             # The worker must report, so each new assignment gets a mark of its own (`since_ms`).
             # That also holds for a worker that still has the model from before: if it was
             # unassigned and assigned again between two polls, it must report again.
-            entries[worker.node] = entry(worker.since_ms or 1)
+            entries[worker.node] = entry(assignment, worker.since_ms or 1)
             if worker.node not in may_load:
-                mark = record.model, record.version, -1 - worker.since_ms
-                entries[worker.node] = _Entry(later, bare_later, size, bare_size, mark)
+                entries[worker.node] = entry(later, -1 - worker.since_ms)
         elif worker.state != "failed":
             entries[worker.node] = ready
     return entries
