@@ -83,6 +83,13 @@ async def end(*tasks: asyncio.Task[Any] | None, timeout_s: float | None = None) 
         await asyncio.wait(started, timeout=timeout_s)
 
 
+async def abandon(*tasks: asyncio.Future[Any]) -> None:
+    """Cancel the tasks, and wait until they have ended. Their results and errors are not wanted."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 async def for_each(items: Collection[T], work: Callable[[T], Awaitable[None]], at_once: int) -> None:
     """Raises the first error, when all other work has ended."""
     remaining = iter(items)

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from idunno.base.errors import WHEN_NO_PORT, DecodeError, Unavailable
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
+from idunno.base.tasks import abandon
 from idunno.membership.core.clocks import recent_clocks
 from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.events import (
@@ -179,10 +180,7 @@ class Membership:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        lookups = list(self._lookups.values())
-        for task in lookups:
-            task.cancel()
-        await asyncio.gather(*lookups, return_exceptions=True)
+        await abandon(*self._lookups.values())
         await self._talks.stop()
         if self._transport is not None:
             transport, self._transport = self._transport, None

@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 
 from idunno.base.errors import DecodeError, IdunnoError
 from idunno.base.ids import NodeId
+from idunno.base.tasks import abandon
 from idunno.membership.core.messages import WholeList, decode_list, encode
 
 log = logging.getLogger("idunno.membership")
@@ -91,8 +92,5 @@ class Talks:
         self._tasks[kind, node] = asyncio.get_running_loop().create_task(bounded(), name=f"membership-{kind}")
 
     async def stop(self) -> None:
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await abandon(*self._tasks.values())
         self._tasks.clear()

@@ -33,7 +33,7 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, StaleTerm
 from idunno.base.ids import NodeId, Term
-from idunno.base.tasks import Tasks, begin, end, is_set_within
+from idunno.base.tasks import Tasks, abandon, begin, end, is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.devices import Gpu
@@ -386,10 +386,8 @@ class Agent:
             await asyncio.wait([call, news], return_when=asyncio.FIRST_COMPLETED)
             return await call if call.done() else None
         finally:
-            call.cancel()
-            news.cancel()
             # A persistent error shows in the next poll.
-            await asyncio.gather(call, news, return_exceptions=True)
+            await abandon(call, news)
 
     def _on_slot_freed(self) -> None:
         if self._offered_slots == 0 and self._free_slots() > 0:

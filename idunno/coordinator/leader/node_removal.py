@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotLeader
 from idunno.base.ids import NodeId
-from idunno.base.tasks import Tasks
+from idunno.base.tasks import Tasks, abandon
 from idunno.coordinator.api import NODE_LEAVE, NODE_REMOVE, GoneNode, LeaveNode, RemoveDead
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.leader.voter_changes import Elector
@@ -74,9 +74,7 @@ class Departures:
                 return GoneNode(me, name, "its copies are on other nodes; it is safe to switch it off")
             return await response
         finally:
-            response.cancel()
-            left.cancel()
-            await asyncio.gather(response, left, return_exceptions=True)
+            await abandon(response, left)
 
     async def _remove(self, call: Call[RemoveDead]) -> GoneNode:
         node = await self._resolve(call, call.request.node)

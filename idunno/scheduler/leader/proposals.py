@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
+from idunno.base.tasks import abandon
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import Assign, Command, SetPresence, Unassign
 from idunno.scheduler.core.common.decisions import Decisions
@@ -75,7 +76,4 @@ class Proposals:
 
     async def stop(self) -> None:
         self._stopped = True
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await abandon(*self._tasks.values())

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
+from idunno.base.tasks import abandon
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
 from idunno.models.options import Options
 from idunno.models.signature import Signature, decode
@@ -60,9 +61,7 @@ class Gate:
                 "serve: deploy it again, with a longer timeout"
             ) from error
         finally:
-            deploying.cancel()
-            checking.cancel()
-            await asyncio.gather(deploying, checking, return_exceptions=True)
+            await abandon(deploying, checking)
 
     async def answer(self, content: bytes, kind: str) -> ExampleAnswer:
         """The version's response to one request."""
