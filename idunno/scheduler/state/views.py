@@ -364,7 +364,7 @@ def _load_status(machine: ClusterStateMachine, node: NodeId, dispatch: Dispatch)
     return "loading" if node in dispatch.workers else "not heard from since this scheduler began"
 
 
-def _names(machine: ClusterStateMachine, nodes: frozenset[NodeId]) -> str:
+def _names(machine: ClusterStateMachine, nodes: Iterable[NodeId]) -> str:
     return some_of(sorted(machine.roster.name(node) for node in nodes), NAMES_SHOWN)
 
 

@@ -45,7 +45,7 @@ class Decisions:
         kind = _NUMBER.sub("#", f"{why}; {error}")
         at_ms = self._wall_ms()
         for key in about:
-            kept = self._about[key] = self._about.pop(key, None) or OrderedDict()
+            kept = self._about[key] = self._about.pop(key, OrderedDict())
             if len(self._about) > ABOUT_MAX:
                 self._about.popitem(last=False)
             alike = kept.pop(kind, None)
