@@ -12,7 +12,7 @@ import click
 from idunno.base.text import some_of
 from idunno.cli.commands.models import show_deployed
 from idunno.cli.common import owners, render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, settings, stated
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, repeated, settings, stated
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
 
@@ -91,14 +91,7 @@ def show_application(name: str) -> None:
 )
 @click.option("--cache", type=Duration(), metavar="T", help="Cache the response to identical requests for this long.")
 @click.option("--durable", is_flag=True, help="Store each request, so that it survives node failures.")
-@click.option(
-    "--label",
-    "labels",
-    multiple=True,
-    type=TEXT,
-    metavar="KEY=TEXT",
-    help="Attach a label of your own; may be repeated.",
-)
+@repeated("--label", "labels", metavar="KEY=TEXT", help="Attach a label of your own; may be repeated.")
 def app_set(name: str, default: str | None, cache: float | None, labels: tuple[str, ...], **options: Any) -> None:
     """Create or replace the application NAME. The output of each STAGE is the input of the next.
 

@@ -15,7 +15,7 @@ import click
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.text import document_text
 from idunno.cli.common import render, running
-from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings, stated, together
+from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, repeated, settings, stated, together
 from idunno.cli.common.places import full_path, home_directory, named_cluster
 from idunno.cli.common.running import agree, can_ask, note, result, usage
 from idunno.features.dashboard import cli as dashboard
@@ -47,11 +47,9 @@ new_node_options: Final = together(
         metavar="HOST:PORT",
         help="The address that other nodes use, if it differs from --listen.",
     ),
-    click.option(
+    repeated(
         "--label",
         "labels",
-        type=TEXT,
-        multiple=True,
         callback=_labels,
         metavar="LABEL",
         help="A word or KEY=VALUE that models may require. May be repeated.",
@@ -111,20 +109,16 @@ def _how_to_reach(path: Path) -> str:
     metavar="PORT",
     help="The first node's HTTP port. [default: the first free one from 8000]",
 )
-@click.option(
+@repeated(
     "--serve",
-    type=TEXT,
-    multiple=True,
     metavar="PROTOCOL@PORT",
     help="From now on, also serve grpc, boat, clipper, hydro, mlbuffet, mlbuffet2, torchserve, mlflow:MODEL or "
     "web:MODEL at PORT (or HOST:PORT) of the first node. A range such as boat@8080-8084 gives each node one port. "
     "May be repeated.",
 )
-@click.option(
+@repeated(
     "--label",
     "labels",
-    type=TEXT,
-    multiple=True,
     metavar="NODE:LABEL",
     help="Set a node's labels, as in n2:ssd, or remove them with n2:none. This restarts it. May be repeated.",
 )

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from idunno.grep.messages import Line, QueryResponse
 
 LEVELS = ("debug", "info", "warning", "error")
-CONTEXT_MAX = 100
+CONTEXT = click.IntRange(0, 100)
 """Lines around a match."""
 LIMIT_MAX = 100_000
 RECENT_MINUTES = 10
@@ -38,20 +38,9 @@ COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
 @click.option("-c", "--count", "count_only", is_flag=True, help="Print only how many lines match on each node.")
 @click.option("-i", "--ignore-case", is_flag=True, help="Ignore the difference between upper and lower case.")
 @click.option("-v", "--invert", is_flag=True, help="Print the lines that do not match.")
-@click.option(
-    "-A", "after", type=click.IntRange(0, CONTEXT_MAX), metavar="N", help="Print N lines after each match too."
-)
-@click.option(
-    "-B", "before", type=click.IntRange(0, CONTEXT_MAX), metavar="N", help="Print N lines before each match too."
-)
-@click.option(
-    "-C",
-    "around",
-    type=click.IntRange(0, CONTEXT_MAX),
-    default=0,
-    metavar="N",
-    help="Print N lines before and after each match.",
-)
+@click.option("-A", "after", type=CONTEXT, metavar="N", help="Print N lines after each match too.")
+@click.option("-B", "before", type=CONTEXT, metavar="N", help="Print N lines before each match too.")
+@click.option("-C", "around", type=CONTEXT, default=0, metavar="N", help="Print N lines before and after each match.")
 @click.option(
     "--since", "since_ms", type=Moment(), metavar="T", help="Only lines since T: ISO time (UTC), or how long ago (10m)."
 )

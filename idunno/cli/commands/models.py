@@ -11,7 +11,7 @@ import click
 from idunno.base.compat import batch_rejection_in, unanswered_replay_in
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import attention, owners, render
-from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command, stated
+from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command, repeated, stated
 from idunno.cli.common.project_options import FILE_ARGUMENTS, key_values, project_options, repeat_in_suggestions
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
@@ -51,10 +51,8 @@ NAMES_SHOWN: Final = 8
     "--min-workers", "workers_min", type=Count(min=0), metavar="N", help="Keep it loaded on at least N workers."
 )
 @click.option("--max-workers", "workers_max", type=Count(min=1), metavar="N", help="Use at most N workers.")
-@click.option(
+@repeated(
     "--require",
-    type=TEXT,
-    multiple=True,
     metavar="LABEL",
     help="Use only nodes with this label. May be repeated; `none` lifts it. [default: model.toml, or as before]",
 )
@@ -66,14 +64,8 @@ NAMES_SHOWN: Final = 8
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 @click.option("--task", type=TEXT, metavar="TASK", help="What a Hugging Face model does, if its files do not say.")
 @click.option("--quantize", type=TEXT, metavar="TYPE", help="Smaller weights for it, such as int8 or Q4_K_M.")
-@click.option(
-    "--option",
-    "options",
-    type=TEXT,
-    multiple=True,
-    callback=key_values,
-    metavar="KEY=VALUE",
-    help="A setting of its kind. May be repeated.",
+@repeated(
+    "--option", "options", callback=key_values, metavar="KEY=VALUE", help="A setting of its kind. May be repeated."
 )
 @click.option(
     "--canary",
@@ -95,9 +87,7 @@ NAMES_SHOWN: Final = 8
     "errors=1%,latency=50%,accuracy=2%,time=10m.",
 )
 @click.option("--reference", type=LOCAL, metavar="FILE", help="Measure drift against this table: its training data.")
-@click.option(
-    "--reference-exclude", type=TEXT, multiple=True, metavar="COLUMN", help="Leave this column out. May be repeated."
-)
+@repeated("--reference-exclude", metavar="COLUMN", help="Leave this column out. May be repeated.")
 @click.option(
     "--strict",
     is_flag=True,

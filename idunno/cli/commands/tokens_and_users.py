@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Age, Duration, Section, group
+from idunno.cli.common.options import TEXT, Age, Duration, Section, group, repeated
 from idunno.cli.common.running import agree, can_ask, note, result, work
 
 if TYPE_CHECKING:
@@ -48,11 +48,9 @@ def token() -> None:
     multiple=True,
     help="Limit the key to this action. Repeat it for several.",
 )
-@click.option(
+@repeated(
     "--model",
     "models",
-    type=TEXT,
-    multiple=True,
     metavar="NAME",
     help="With --allow: a model, an application, or a pattern such as 'shop-*'. Repeat it for several.",
 )

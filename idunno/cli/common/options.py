@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from functools import reduce
+from functools import partial, reduce
 from typing import Any, Final, TypeVar
 
 import click
@@ -247,31 +247,17 @@ def _remember(ctx: click.Context, param: click.Parameter, value: Any) -> None:
 
 
 def _common() -> list[click.Parameter]:
+    option = partial(click.Option, expose_value=False, callback=_remember)
     return [
-        click.Option(
-            ["--json", "json"],
-            is_flag=True,
-            expose_value=False,
-            callback=_remember,
-            help="Print only one JSON document on standard output.",
-        ),
-        click.Option(
+        option(["--json", "json"], is_flag=True, help="Print only one JSON document on standard output."),
+        option(
             ["--cluster"],
             type=TEXT,
             metavar="WHERE",
-            expose_value=False,
-            callback=_remember,
             help="The cluster to use: a cluster or node directory, or HOST:PORT after a login. [default: "
             "$IDUNNO_CLUSTER, ~/.idunno/local, the only login]",
         ),
-        click.Option(
-            ["--timeout"],
-            type=Duration(),
-            metavar="SECONDS",
-            expose_value=False,
-            callback=_remember,
-            help="Time out after this long, e.g. 30 or 5m.",
-        ),
+        option(["--timeout"], type=Duration(), metavar="SECONDS", help="Time out after this long, e.g. 30 or 5m."),
     ]
 
 
@@ -307,6 +293,11 @@ class Group(Command, click.Group):
         """Show whole sentences. Click would cut each of them to one line."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, brief_help(found)) for name, found in sorted(self.commands.items())])
+
+
+def repeated(*names: str, **attributes: Any) -> Callable[[F], F]:
+    """An option that takes text, and may be given several times."""
+    return click.option(*names, type=TEXT, multiple=True, **attributes)
 
 
 def together(*options: Callable[[Any], Any]) -> Callable[[F], F]:

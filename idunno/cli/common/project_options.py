@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from idunno.cli.common.options import LOCAL, TEXT, settings, together
+from idunno.cli.common.options import LOCAL, repeated, settings, together
 
 FILE_ARGUMENTS: Final = ("web", "route", "requirements", "relax", "env", "env_file")
 """Those that change the version's files. `secrets` and `network` do not."""
@@ -46,22 +46,15 @@ project_options: Final = together(
         help="Take the packages from this requirements, lock or project file.",
     ),
     click.option("--relax", is_flag=True, help="Replace pins that have no wheel by the nearest releases that do."),
-    click.option(
+    repeated(
         "--env",
-        type=TEXT,
-        multiple=True,
         callback=key_values,
         metavar="NAME=VALUE",
         help="An environment variable, which every user can read. May be repeated.",
     ),
     click.option("--env-file", type=LOCAL, metavar="FILE", help="Set the variables of this .env file, as secrets."),
-    click.option(
-        "--secret",
-        "secrets",
-        type=TEXT,
-        multiple=True,
-        metavar="NAME",
-        help="Pass this secret as an environment variable. May be repeated.",
+    repeated(
+        "--secret", "secrets", metavar="NAME", help="Pass this secret as an environment variable. May be repeated."
     ),
     click.option(
         "--network",

@@ -9,7 +9,7 @@ import click
 
 from idunno.base.errors import PermissionDenied
 from idunno.cli.common import render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Count, Section, command, stated
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Count, Section, command, repeated, stated
 from idunno.cli.common.running import note, result, usage, work
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ async def _is_hidden_model(cluster: Cluster, name: str) -> bool:
 @click.argument("model", type=MODEL)
 @click.argument("file", type=LOCAL)
 @click.option("--column", type=TEXT, metavar="NAME", help="The column with the labels. [default: label]")
-@click.option("--key", type=TEXT, multiple=True, metavar="COL", help="A kept column that identifies a row; repeatable.")
+@repeated("--key", metavar="COL", help="A kept column that identifies a row; repeatable.")
 @click.option("--job", type=TEXT, metavar="JOB", help="The job, if several have kept the key.")
 @click.option("--new-classes", is_flag=True, help="Count a class that the model does not have as a mistake.")
 @click.pass_context

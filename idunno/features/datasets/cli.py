@@ -13,7 +13,7 @@ import click
 from idunno.base.errors import ModelFailed, PermissionDenied
 from idunno.cli.common import render
 from idunno.cli.common.job_summary import job_result, keeps_running, show_submitted
-from idunno.cli.common.options import TEXT, together
+from idunno.cli.common.options import repeated, together
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 
@@ -45,10 +45,8 @@ def _schema(context: click.Context, option: click.Parameter, given: Sequence[str
 
 
 dataset_options: Final = together(
-    click.option(
+    repeated(
         "--schema",
-        type=TEXT,
-        multiple=True,
         callback=_schema,
         metavar="NAME=TYPE[,..]",
         help="Dataset: the types of input columns and outputs: bool, int64, float64, string, TYPE[] or TYPE[N].",

@@ -8,7 +8,7 @@ import click
 
 from idunno.base.errors import PermissionDenied
 from idunno.cli.common import render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Count, Section, command
+from idunno.cli.common.options import LOCAL, MODEL, Count, Section, command, repeated
 from idunno.cli.common.running import note, result, usage, work
 
 if TYPE_CHECKING:
@@ -24,9 +24,7 @@ DIFFERENCES_SHOWN: Final = 5
 @click.option(
     "--reference", type=LOCAL, metavar="FILE", help="From now on, compare the inputs with this table, as a baseline."
 )
-@click.option(
-    "--reference-exclude", type=TEXT, multiple=True, metavar="COLUMN", help="Leave this column out. May be repeated."
-)
+@repeated("--reference-exclude", metavar="COLUMN", help="Leave this column out. May be repeated.")
 @click.option("--no-reference", is_flag=True, help="Compare the inputs with the days before again.")
 @click.option("--version", type=Count(min=1), metavar="V", help="Whose reference it is. [default: the serving version]")
 def drift(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Section, group
+from idunno.cli.common.options import TEXT, Section, group, repeated
 from idunno.cli.common.running import note, result, work
 
 if TYPE_CHECKING:
@@ -22,12 +22,8 @@ def location() -> None:
 
 @location.command("add", example="idunno location add s3://lake/ --write s3://lake/scores/")
 @click.argument("url", type=TEXT)
-@click.option(
-    "--write", type=TEXT, multiple=True, metavar="URL", help="A folder in it that may be written. Repeatable."
-)
-@click.option(
-    "--user", "users", type=TEXT, multiple=True, metavar="NAME", help="Who may use it beside admins. Repeatable."
-)
+@repeated("--write", metavar="URL", help="A folder in it that may be written. Repeatable.")
+@repeated("--user", "users", metavar="NAME", help="Who may use it beside admins. Repeatable.")
 def add(url: str, write: tuple[str, ...], users: tuple[str, ...]) -> None:
     """Add or replace the location URL, which is s3://BUCKET/PREFIX/ or file:///FOLDER/.
 

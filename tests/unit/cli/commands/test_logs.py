@@ -69,7 +69,7 @@ def test_the_bounds_of_grep_are_those_of_the_nodes() -> None:
     from idunno.cli.commands import logs
     from idunno.grep import engine
 
-    assert (logs.CONTEXT_MAX, logs.LIMIT_MAX) == (engine.CONTEXT_LINES_MAX, engine.LIMIT_MAX)
+    assert (logs.CONTEXT.max, logs.LIMIT_MAX) == (engine.CONTEXT_LINES_MAX, engine.LIMIT_MAX)
 
 
 def test_logs_shows_the_recent_lines_by_time_and_is_grep_with_a_pattern(idunno: Terminal) -> None:
