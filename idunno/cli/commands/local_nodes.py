@@ -16,13 +16,11 @@ from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.text import document_text
 from idunno.cli.common import render, running
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, repeated, settings, stated, together
-from idunno.cli.common.places import full_path, home_directory, named_cluster
+from idunno.cli.common.places import dir_option, full_path, home_directory, named_cluster
 from idunno.cli.common.running import agree, can_ask, note, result, usage
 from idunno.features.dashboard import cli as dashboard
 
-new_directory_option: Final = click.option(
-    "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
-)
+new_directory_option: Final = dir_option("The node's directory, which is created.", required=True)
 
 
 def _labels(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> str:
@@ -101,7 +99,7 @@ def _how_to_reach(path: Path) -> str:
 
 @command("up", section=Section.CLUSTER, brief="start a local cluster", example="idunno up --nodes 5")
 @click.option("--nodes", type=Count(min=1), metavar="N", help="The number of nodes. [default: 5]")
-@click.option("--dir", "directory", type=LOCAL, metavar="DIR", help="The cluster's directory. [default: WHERE]")
+@dir_option("The cluster's directory. [default: WHERE]")
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The first node's port. [default: 7400]")
 @click.option(
     "--http",
@@ -187,7 +185,7 @@ def up(
 
 
 @command("down", section=Section.CLUSTER, brief="stop a local cluster", example="idunno down")
-@click.option("--dir", "directory", type=LOCAL, metavar="DIR", help="The cluster's directory. [default: WHERE]")
+@dir_option("The cluster's directory. [default: WHERE]")
 @click.option("--purge", is_flag=True, help="Delete DIR afterwards, with all data of the cluster.")
 @click.option("--yes", is_flag=True, help="Do not ask before deleting.")
 def down(directory: str | None, purge: bool, yes: bool) -> None:
@@ -371,14 +369,7 @@ def node() -> None:
 
 
 @node.command("run", example="idunno node run --dir /var/lib/idunno")
-@click.option(
-    "--dir",
-    "directory",
-    type=LOCAL,
-    required=True,
-    metavar="DIR",
-    help="The node's directory, created by `init` or `join`.",
-)
+@dir_option("The node's directory, created by `init` or `join`.", required=True)
 @click.option(
     "--seed", type=TEXT, metavar="HOST:PORT", help="The member to contact first. [default: the known members]"
 )

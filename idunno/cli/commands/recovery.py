@@ -20,7 +20,7 @@ from idunno.base.text import some_of
 from idunno.cli.commands.tokens_and_users import key_command
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, TEXT, Section, command, settings
-from idunno.cli.common.places import full_path, home_directory, named_cluster
+from idunno.cli.common.places import dir_option, full_path, home_directory, named_cluster
 from idunno.cli.common.running import can_ask, decline, note, protect_inputs, result, usage, work
 
 if TYPE_CHECKING:
@@ -43,15 +43,7 @@ passphrase_option: Final = click.option(
     brief="recover a lost quorum",
     example="idunno recover --dir /mnt/n4 --dir /mnt/n5",
 )
-@click.option(
-    "--dir",
-    "directories",
-    type=LOCAL,
-    multiple=True,
-    required=True,
-    metavar="DIR",
-    help="The directory of a surviving node; may be repeated.",
-)
+@dir_option("The directory of a surviving node; may be repeated.", "directories", multiple=True, required=True)
 @click.argument("more", type=LOCAL, nargs=-1, metavar="[DIR]...")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be done and what would be lost.")
@@ -225,14 +217,7 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
     example="idunno restore monday.backup --dir /var/lib/idunno --listen 192.168.1.10:7400",
 )
 @click.argument("file", type=LOCAL, metavar="BACKUP")
-@click.option(
-    "--dir",
-    "directories",
-    type=LOCAL,
-    multiple=True,
-    metavar="DIR",
-    help="The directory of a stopped node; may be repeated. [default: WHERE]",
-)
+@dir_option("The directory of a stopped node; may be repeated. [default: WHERE]", "directories", multiple=True)
 @click.option(
     "--listen",
     type=TEXT,

@@ -8,17 +8,11 @@ import click
 
 from idunno.cli.commands.local_nodes import local_directory
 from idunno.cli.common.options import LOCAL, TEXT, Section, group, together
-from idunno.cli.common.places import full_path
+from idunno.cli.common.places import dir_option, full_path
 from idunno.cli.common.running import note, result
 
 _options = together(
-    click.option(
-        "--dir",
-        "directory",
-        type=LOCAL,
-        metavar="DIR",
-        help="The directory of a node, or of a cluster from `idunno up`. [default: WHERE]",
-    ),
+    dir_option("The directory of a node, or of a cluster from `idunno up`. [default: WHERE]"),
     click.option(
         "--system/--user", default=None, help="Use a system unit, or a user unit. [default: --system for root]"
     ),

@@ -3,9 +3,18 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
-from idunno.cli.common.options import settings
+import click
+
+from idunno.cli.common.options import LOCAL, F, settings
+
+
+def dir_option(help: str, name: str = "directory", **attributes: Any) -> Callable[[F], F]:
+    """The option --dir, which the command gets as the argument `name`."""
+    return click.option("--dir", name, type=LOCAL, metavar="DIR", help=help, **attributes)
 
 
 def named_cluster() -> str:
