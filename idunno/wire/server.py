@@ -151,8 +151,7 @@ class Server:
     async def serve_socket(self, connection: socket.socket, peer: Callable[[], Peer]) -> None:
         """Serve a connected socket, whose other end the caller knows. If `peer` raises an
         IdunnoError, that end is told the error."""
-        channel = _Channel(self, self._limits, unix=False, known=peer)
-        wire = Wire(channel, channel.decoder, hold_reading=True)
+        wire = self._accept(unix=False, known=peer)
         await asyncio.get_running_loop().connect_accepted_socket(lambda: wire, connection)
 
     def attach(self, link: Link, peer: Peer) -> Serving:
@@ -212,8 +211,8 @@ class Server:
 
     # -- new peers ---------------------------------------------------------------------------------
 
-    def _accept(self, *, unix: bool) -> Wire:
-        channel = _Channel(self, self._limits, unix=unix)
+    def _accept(self, *, unix: bool, known: Callable[[], Peer] | None = None) -> Wire:
+        channel = _Channel(self, self._limits, unix=unix, known=known)
         return Wire(channel, channel.decoder, hold_reading=True)
 
     def admit(self, channel: _Channel, link: Link, transport: asyncio.BaseTransport) -> Serving:

@@ -28,8 +28,8 @@ class LocalNode(msgspec.Struct, frozen=True):
     token_id: str
 
 
-def find_local_node(where: str | None, timeout_s: float | None) -> LocalNode:
-    """Find the node or cluster that `where` names. None: the cluster that runs on this machine.
+def find_local_node(where: str, timeout_s: float | None) -> LocalNode:
+    """Find the node or cluster that `where` names. "": the cluster that runs on this machine.
 
     Raises IdunnoError.
     """
@@ -44,7 +44,7 @@ def find_local_node(where: str | None, timeout_s: float | None) -> LocalNode:
     return asyncio.run(ask())
 
 
-def end_token(where: str | None, beside: LocalNode) -> None:
+def end_token(where: str, beside: LocalNode) -> None:
     """Revoke the token that the new node has used. Otherwise others could use it for TOKEN_S."""
 
     async def revoke() -> None:

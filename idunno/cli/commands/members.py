@@ -166,19 +166,14 @@ def _status_page(response: StatusResponse) -> None:
         click.echo("\n".join(["", "needs attention:", *attention.lines(response.attention)]))
 
 
-def _names_one_node() -> bool:
-    """Whether WHERE is the directory of one node. Otherwise "the node of WHERE" would be whichever
-    node responds first."""
-    where = named_cluster()
-    return bool(where) and (full_path(where) / "node.toml").exists()
-
-
 @command("leave", section=Section.CLUSTER, brief="decommission a node", example="idunno leave n3")
 @click.argument("name", type=NODE, metavar="[NODE]", required=False)
 def leave(name: str | None) -> None:
     """Decommission NODE (default: the node whose directory is given with --cluster). Its copies are
     moved to other nodes first."""
-    if name is None and not _names_one_node():
+    # Unless WHERE is the directory of one node, its node would be whichever responds first.
+    where = named_cluster()
+    if name is None and not (where and (full_path(where) / "node.toml").exists()):
         raise usage("which node? Name it as `idunno members` does: `idunno leave NODE`")
 
     async def body(cluster: Cluster) -> GoneNode:

@@ -47,10 +47,8 @@ def retain(prefix: str, versions: int | None, age: float | None, none: bool) -> 
         }
         for row in rows
     ]
-    shown = [row | {"age": None if row["age"] is None else f"{row['age']:,g} s"} for row in document]
-    result(
-        document, lambda: render.table(["prefix", "owner", "versions", "age"], [list(row.values()) for row in shown])
-    )
+    cells = [(row["prefix"], row["owner"], row["versions"], row["age"] and f"{row['age']:,g} s") for row in document]
+    result(document, lambda: render.table(["prefix", "owner", "versions", "age"], cells))
     if prefix and not prefix.endswith("/") and not show and not none:
         note(f"this is for all names that begin with {prefix}, not for those below {prefix}/ alone")
 

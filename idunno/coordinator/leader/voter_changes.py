@@ -76,14 +76,11 @@ class Elector:
     def end_leaving(self, node: NodeId) -> None:
         self._leaving.remove(node)
 
-    def _leads(self, term: Term) -> bool:
-        return self._driver.is_leader and self._driver.term == term
-
     async def _lead(self, term: Term) -> None:
         mark = Index(0)
         key_holders: set[NodeId] = set()
         retry_at_s: dict[NodeId, float] = {}
-        while self._leads(term):
+        while self._driver.is_leader and self._driver.term == term:
             try:
                 before, mark = mark, self._driver.last_index
                 change = self._next_change(before, retry_at_s) if before else None
