@@ -12,6 +12,7 @@ from idunno.features.execution.service import serve_parts
 from idunno.models.hosted.execution import ModelPart
 from idunno.scheduler.api.applications import ByVersion
 from idunno.worker.hosting.channels import ProcessChannel
+from tests.support.fake_cluster import node_context
 
 
 @pytest.fixture
@@ -70,7 +71,11 @@ async def test_the_processes_of_a_version_are_summed_over_the_workers_that_respo
     record = SimpleNamespace(workers=[SimpleNamespace(node=node) for node in ("n1", "n2", "old")])
     machine = SimpleNamespace(registry=SimpleNamespace(version=lambda *_: record))
     server = SimpleNamespace(register=lambda method, handler: handlers.update({method.name: handler}))
-    serve_parts(machine, channels, SimpleNamespace(to=to), server)
+    serve_parts(
+        node_context(
+            cluster=SimpleNamespace(machine=machine), channels=channels, peers=SimpleNamespace(to=to), server=server
+        )
+    )
     assert await to("n1").call(MODEL_PARTS, ByVersion("m", 2), 1) == ModelParts(
         [ModelPart("b", 4, 0, 8.0, "", "odd"), ModelPart("a", 12, 8, 4.0, "compiled")], is_complete=False
     )
