@@ -9,13 +9,7 @@ from typing import Final, Protocol, TypeAlias
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.ipc.control import (
-    RowCount,
-    Sample,
-    Sampled,
-    Survey,
-    TaskResult,
-)
+from idunno.ipc.control import RowCount, Sample, Sampled, Survey, TaskResult
 from idunno.jobs.cost import CALL_QUERIES, Cost, CostProbe
 from idunno.models import options, plans
 from idunno.models.openai import GENERATING

@@ -11,15 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.ipc.control import (
-    Count,
-    RowCount,
-    Run,
-    Sample,
-    Sampled,
-    Survey,
-    TaskResult,
-)
+from idunno.ipc.control import Count, RowCount, Run, Sample, Sampled, Survey, TaskResult
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import plans
 from idunno.worker.hosting.host import ModelHost

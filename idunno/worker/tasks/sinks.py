@@ -8,15 +8,8 @@ from idunno.base.disk import Buffer, opened
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Receipt
-from idunno.ipc.control import (
-    TaskResult,
-)
-from idunno.scheduler.core.common.messages import (
-    DATASET_TASK_DONE,
-    TASK_DONE,
-    DatasetTaskDone,
-    TaskDone,
-)
+from idunno.ipc.control import TaskResult
+from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, TASK_DONE, DatasetTaskDone, TaskDone
 from idunno.sdfs.client.file_client import Uploaded, source_of
 from idunno.sdfs.client.upload import Source
 from idunno.worker.datasets.commit import commit_run

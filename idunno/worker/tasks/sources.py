@@ -7,17 +7,10 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from typing import Final
 
 from idunno.base.errors import InvalidArgument, RowsInteract
-from idunno.ipc.control import (
-    EDGE_BYTES,
-    RowCount,
-)
+from idunno.ipc.control import EDGE_BYTES, RowCount
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring
 from idunno.models import plans
-from idunno.scheduler.core.common.messages import (
-    DATASET_TASK_DONE,
-    PLAN_DONE,
-    DatasetTaskDone,
-)
+from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, PLAN_DONE, DatasetTaskDone
 from idunno.worker.datasets.plan import plan_run
 from idunno.worker.datasets.run import Run
 from idunno.worker.storage.cache import Part
@@ -89,11 +82,7 @@ class DatasetInput:
     async def plan(self) -> Report:
         """List and sample the files, and divide them into splits."""
         self._state.compute_without_slot()
-        return (
-            DATASET_TASK_DONE,
-            DatasetTaskDone(await plan_run(self._run, self._scorer.sample)),
-            b"",
-        )
+        return (DATASET_TASK_DONE, DatasetTaskDone(await plan_run(self._run, self._scorer.sample)), b"")
 
     @asynccontextmanager
     async def fetch(self) -> AsyncIterator[InputFile]:

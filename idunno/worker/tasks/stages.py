@@ -16,17 +16,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed, RowsInteract
 from idunno.base.latency import timing_of
-from idunno.ipc.control import (
-    Continue,
-    Direct,
-    Direction,
-    FixOutputs,
-    RowCount,
-    Sample,
-    Sampled,
-    StepCall,
-    TaskResult,
-)
+from idunno.ipc.control import Continue, Direct, Direction, FixOutputs, RowCount, Sample, Sampled, StepCall, TaskResult
 from idunno.jobs.cost import CALL_QUERIES, SAMPLE_ROWS, CostProbe
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.jobs.pipeline import Pipeline, params_by_step

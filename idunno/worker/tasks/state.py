@@ -12,12 +12,8 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import NotReady
 from idunno.base.ids import NodeId
-from idunno.ipc.control import (
-    TaskResult,
-)
-from idunno.scheduler.core.common.messages import (
-    Lease,
-)
+from idunno.ipc.control import TaskResult
+from idunno.scheduler.core.common.messages import Lease
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Method

@@ -18,12 +18,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgument, NotFound, NotReady, RowsInteract
 from idunno.base.text import one_line
-from idunno.scheduler.core.common.messages import (
-    ATTEMPT_FAILED,
-    AttemptFailed,
-    Held,
-    Lease,
-)
+from idunno.scheduler.core.common.messages import ATTEMPT_FAILED, AttemptFailed, Held, Lease
 from idunno.worker.datasets.run import JobFailed
 from idunno.worker.tasks.poison_rows import PoisonRows
 from idunno.worker.tasks.scorers import OneModel, Scorer
