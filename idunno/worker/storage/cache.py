@@ -111,8 +111,8 @@ class Cache:
     async def close(self) -> None:
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
-        await self._cleanups.end()
         await tasks.end(*(entry.fetch for entry in self._entries.values()))
+        await self._cleanups.end()
 
     async def pin(self, parts: Sequence[Part]) -> Pin:
         """Put the files of `parts` together in one folder, and keep them until the pin is released.

@@ -4,6 +4,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -294,11 +295,8 @@ def test_nodes_that_find_no_scheduler_are_not_said_to_be_silent(
                 return msgspec.structs.replace(looked("n1", {}).status, why=why)
             raise Unavailable("node n1 has heard nothing of the cluster since its start")
 
-        async def close(self) -> None:
-            return
-
-    async def connect(path: str, *, timeout_s: float) -> Alone:
-        return Alone()
+    async def connect(path: str, *, timeout_s: float) -> nullcontext:
+        return nullcontext(Alone())
 
     monkeypatch.setattr(readiness, "connect_unix", connect)
     told: list[str] = []
@@ -380,11 +378,8 @@ def test_up_raises_the_machine_version_once_all_nodes_know_it(tmp_path: Path, mo
             version = STATE_MACHINE_VERSION
             return UpgradeResponse(version, version, True, True, "", [])
 
-        async def close(self) -> None:
-            return
-
-    async def connect(path: str, *, timeout_s: float) -> Node:
-        return Node()
+    async def connect(path: str, *, timeout_s: float) -> nullcontext:
+        return nullcontext(Node())
 
     async def look(node: Path) -> readiness.NodeView:
         found = looked("n1", {})
