@@ -68,9 +68,9 @@ def test_an_accusation_without_a_fault_is_found() -> None:
 def test_a_query_that_is_answered_with_another_ones_answer_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     run = SimRunner.run
 
-    async def shifted(self: SimRunner, path: str, kind: str, first: int, last: int, out_path: str, **kw: Any) -> Any:
-        ran = await run(self, path, kind, first, last, out_path, **kw)
-        file = await self._disk.open(self._path(out_path))
+    async def shifted(self: SimRunner, request: Any, **kw: Any) -> Any:
+        ran = await run(self, request, **kw)
+        file = await self._disk.open(self._path(request.out_path))
         lines = [msgspec.json.decode(line) for line in (await file.read(0, 1 << 20)).splitlines()]
         lines[0]["query"] += 1
         out = b"".join(msgspec.json.encode(line) + b"\n" for line in lines)

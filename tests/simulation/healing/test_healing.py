@@ -29,11 +29,11 @@ class Site:
         self.user = OnlineUser(self.client, OnlineChecks(self.world))
         self.broken, self.runners, load = [], [], models.ServingRunner.load
 
-        async def load_unless_broken(runner, *args, **more):
+        async def load_unless_broken(runner, request, role, **more):
             self.runners.append(runner)
             if any(machine.cost is runner._cost for machine in self.broken):
                 raise ModelFailed("a library is gone")
-            return await (models.SimRunner.load if more["is_private"] else load)(runner, *args, **more)
+            return await (models.SimRunner.load if role.is_private else load)(runner, request, role, **more)
 
         monkeypatch.setattr(models.ServingRunner, "load", load_unless_broken)
 

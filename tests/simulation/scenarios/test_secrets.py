@@ -104,11 +104,11 @@ def test_one_worker_serves_through_good_and_bad_values(monkeypatch, has_room):
     if not has_room:
         monkeypatch.setattr(ModelLoader, "try_reserve", lambda *_: False)
 
-    async def load_with_secret(runner, *args, **more):
-        if more["secrets"]["TOKEN"] in refused:
+    async def load_with_secret(runner, request, *args, **more):
+        if request.secrets["TOKEN"] in refused:
             raise ModelFailed("the password is refused")
-        processes[runner] = more["secrets"]["TOKEN"]
-        return await load(runner, *args, **more)
+        processes[runner] = request.secrets["TOKEN"]
+        return await load(runner, request, *args, **more)
 
     monkeypatch.setattr(models.ServingRunner, "load", load_with_secret)
     user = OnlineUser(client, OnlineChecks(cluster.world))
