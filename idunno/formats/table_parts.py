@@ -12,11 +12,24 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
+import msgspec
+
 from idunno.base.errors import InvalidArgument, NotReady
 from idunno.formats.detection import SUFFIXES, kind_of_bytes, kind_of_name
 from idunno.models.columns import listed
 
-Value: TypeAlias = int | float | str | None
+
+class TypedText(msgspec.Struct, frozen=True):
+    """A key's value of a type that messages lack, such as a date."""
+
+    text: str
+    type: str  # as Arrow prints it: date32, int8, timestamp[us], timestamp[us, tz=UTC], decimal128(9, 2)
+
+    def __str__(self) -> str:
+        return self.text
+
+
+Value: TypeAlias = bool | int | float | str | TypedText | None
 
 NULL: Final = "__HIVE_DEFAULT_PARTITION__"
 _LOGGED: Final = {

@@ -25,6 +25,7 @@ from idunno.inputs.common.rows import (
     Reader,
     sample_indices,
 )
+from idunno.inputs.tables.constants import scalar_of
 from idunno.inputs.tables.objects import Objects
 from idunno.inputs.tables.row_groups import BATCH_ROWS, BUFFER_BYTES, batches_of_group
 from idunno.models.plans import Index, Plan
@@ -73,7 +74,7 @@ class Columnar(Reader):
             raise NoRows
         if len(set(schema.names)) < len(schema.names):
             raise InvalidArgument("several columns have the same name: give each a unique name")
-        self._constants = {name: pyarrow.scalar(value) for name, value in want.constants if name not in schema.names}
+        self._constants = {name: scalar_of(value) for name, value in want.constants if name not in schema.names}
         for name, value in self._constants.items():
             schema = schema.append(pyarrow.field(name, value.type))
         self._schema = schema

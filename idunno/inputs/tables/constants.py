@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple, TypeVar
 
-from idunno.formats.table_parts import Value
+from idunno.base.errors import InvalidArgument
+from idunno.formats.table_parts import TypedText, Value
 from idunno.inputs.common.column_matching import ColumnSpec, fold_name
 
 T = TypeVar("T")
@@ -50,10 +52,26 @@ def inserted(items: Sequence[T], constants: Sequence[Constant], added: Sequence[
     return result
 
 
+def scalar_of(value: Value) -> Any:
+    """A key's value as an Arrow scalar. Raises InvalidArgument."""
+    import pyarrow
+
+    if not isinstance(value, TypedText):
+        return pyarrow.scalar(value)
+    try:
+        if digits := re.fullmatch(r"decimal128\((\d+), ?(\d+)\)", value.type):
+            kind = pyarrow.decimal128(*map(int, digits.groups()))
+        else:
+            kind = pyarrow.timestamp("us", "UTC") if "UTC" in value.type else pyarrow.type_for_alias(value.type)
+        return pyarrow.scalar(value.text).cast(kind)
+    except ValueError as error:
+        raise InvalidArgument(f"its partition's value {value.text[:80]!r} is not {value.type}") from error
+
+
 def with_columns(table: Any, constants: Sequence[Constant]) -> Any:
     import pyarrow
 
     for constant in constants:
-        column = pyarrow.repeat(constant.cell if constant.is_text else constant.value, len(table))
+        column = pyarrow.repeat(constant.cell if constant.is_text else scalar_of(constant.value), len(table))
         table = table.add_column(min(constant.position, table.num_columns), constant.name, column)
     return table

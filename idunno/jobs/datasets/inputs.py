@@ -33,7 +33,7 @@ class Inputs(NamedTuple):
     def keys(self) -> dict[str, str]:
         """Of the partitions, each with the name of its type."""
         cells = (cell for values in self.partitions.values() for cell in values.items())
-        types = {key: type(value).__name__ for key, value in cells if value is not None}
+        types = {key: getattr(value, "type", type(value).__name__) for key, value in cells if value is not None}
         return {key: types.get(key, "") for key in next(iter(self.partitions.values()))}
 
 

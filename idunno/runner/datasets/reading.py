@@ -10,6 +10,7 @@ from itertools import accumulate
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
+from idunno.formats.table_parts import TypedText
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Layer, NoRows, Reader, base_of
@@ -56,13 +57,18 @@ class FileGroup(Reader):
 def open_table(path: str, piece: Piece, signature: Signature, options: Options, names: tuple[str, ...] = ()) -> Reader:
     """`names`: the order of columns for a model that names none. Raises InvalidArgument."""
     with open(path, "rb") as file:
-        if piece.kind and (piece.kind == "parquet") != (kind_of_bytes(file.read(HEAD_BYTES)) == "parquet"):
-            raise InvalidArgument(f"its content is not {piece.kind}")
+        is_parquet = kind_of_bytes(file.read(HEAD_BYTES)) == "parquet"
+    if piece.kind and (piece.kind == "parquet") != is_parquet:
+        raise InvalidArgument(f"its content is not {piece.kind}")
     signature = as_read(signature)
     want = column_spec(signature, options)
     takes_all = takes_raw(signature) and not want.names and not signature.stepwise
     named = set(map(fold_name, (*want.names, *want.keep)))
-    constants = tuple(pair for pair in piece.partition.items() if takes_all or fold_name(pair[0]) in named)
+    constants = tuple(
+        (key, value.text if isinstance(value, TypedText) and not is_parquet else value)
+        for key, value in piece.partition.items()
+        if takes_all or fold_name(key) in named
+    )
     want = replace(want, names=names or want.names, constants=constants)
     opened = open_by_content(path, piece.kind, signature, want, Plan())
     base = base_of(opened)
