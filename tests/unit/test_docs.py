@@ -6,7 +6,7 @@ import runpy
 from functools import cache
 from pathlib import Path
 
-from idunno.cli.commands.docs import find_page, pages
+from idunno.cli.commands.docs import locate, pages
 from idunno.ipc.spawn import INHERITED
 from idunno.worker.environments import pip_settings
 
@@ -35,12 +35,12 @@ def test_every_cited_path_exists():
 
 
 def test_every_page_that_a_message_names_exists():
-    names = list(pages())
+    known = pages()
     for name, text in texts().items():
         if not name.startswith("tests/"):
             # A string or a docstring may break between the words.
             for page in re.findall(r'`idunno(?:\s|f?")+docs(?:\s|f?")+([a-z][\w./-]*)`', text):
-                assert find_page(page, names), name
+                assert locate(page, known), name
 
 
 def test_messages_do_not_cite_paths_that_a_wheel_lacks():

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import re
 import sys
+import tomllib
 from pathlib import Path
 from typing import Final
 
@@ -12,7 +13,7 @@ from idunno.base.errors import NotFound
 from idunno.cli.common.options import TEXT, Section, command
 from idunno.cli.common.running import result
 
-FOLDERS: Final = ("", "getting-started", "guides", "concepts", "reference", "internals")
+FOLDERS: Final = ("", "getting-started", "guides", "integrations", "concepts", "reference", "internals")
 """In reading order. A short page name means the first page with that name."""
 WIDTH_MAX: Final = 120
 
@@ -20,16 +21,19 @@ WIDTH_MAX: Final = 120
 @command("docs", section=Section.TOOLS, brief="read the manual", example="idunno docs first-model")
 @click.argument("page", type=TEXT, required=False)
 def docs(page: str | None) -> None:
-    """List the pages of the manual, or show PAGE. PAGE is a full name such as guides/http, or just
-    its last part. A pipe gets plain Markdown."""
+    """List the pages of the manual, or show PAGE. PAGE is a full name such as guides/upgrade, or
+    just its last part. The name of a former page shows the section that took it over. A pipe gets
+    plain Markdown."""
     known = pages()
     if page is None:
         rows = [{"page": name, "title": _title(path)} for name, path in known.items()]
         lines = [f"{row['page']:<31} {row['title']}" for row in rows if "/decisions/" not in row["page"]]
         result(rows, "\n".join(lines))
         return
-    name = find_page(page, list(known))
+    name, _, anchor = locate(page, known).partition("#")
     text = known[name].read_text("utf-8")
+    if anchor:
+        text = f"{section(text, anchor)}\n\nThis is a section of `idunno docs {name}`.\n"
     is_rendered = sys.stdout.isatty() and known[name].suffix == ".md"
     result(
         {"page": name, "title": _title(known[name]), "text": text},
@@ -51,7 +55,29 @@ def pages() -> dict[str, Path]:
     }
 
 
-def find_page(wanted: str, names: list[str]) -> str:
+def locate(wanted: str, known: dict[str, Path]) -> str:
+    """The page, or `page#anchor`, that a present or former name stands for. Raises NotFound."""
+    moved: dict[str, str] = tomllib.loads(known["index"].with_name("moved.toml").read_text("utf-8"))
+    # A former page keeps its folder's rank, so that its short name keeps its meaning.
+    names = sorted([*known, *moved], key=lambda name: FOLDERS.index(name.split("/")[0]) if "/" in name else 0)
+    name = _find_page(wanted, names)
+    return moved.get(name, name)
+
+
+def section(text: str, anchor: str) -> str:
+    """The section of a page that has this anchor, with its subsections."""
+    # Code blocks are matched only to skip their comments, which look like headings.
+    headings = [one for one in re.finditer(r"(?ms)^```.*?^```|^(#+) ([^\n]+)", text) if one[1]]
+    first = next(one for one in headings if _anchor(one[2]) == anchor)
+    ends = (one.start() for one in headings if one.start() > first.start() and len(one[1]) <= len(first[1]))
+    return text[first.start() : next(ends, None)].rstrip()
+
+
+def _anchor(heading: str) -> str:
+    return re.sub(r"[ -]+", "-", re.sub(r"[^\w -]", "", heading.lower()))
+
+
+def _find_page(wanted: str, names: list[str]) -> str:
     """The full name of a page. `wanted` may also be a link from another page. Raises NotFound."""
     import difflib
 
