@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
@@ -39,6 +40,12 @@ _LOGGED: Final = {
     "Spark streaming": re.compile(r"(^|/)_spark_metadata/"),
 }
 _LOG_FOLDERS: Final = ("_delta_log", ".hoodie", "_spark_metadata")
+_NO_PART: Final = re.compile(r"(.*[-_])?manifest|(?i:readme).*|.*\._COPYING_")
+"""What Redshift, authors and an unfinished `hdfs dfs -put` leave beside parts."""
+UNCHECKED_LOG: Final = (
+    "the folder above the input cannot be listed: if the input is part of a Delta Lake, Iceberg or Hudi table, "
+    "deleted rows are scored too"
+)
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 _DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]{0,8})\.(0|[0-9]{0,5}[1-9])")
 """Other spellings, such as 007 and 1.10, would not survive as numbers."""
@@ -78,15 +85,38 @@ def part_names(url: str, sizes: Mapping[str, int]) -> list[str]:
     names = [name for name, size in sizes.items() if size and not any(map(_is_hidden, name.split("/")))]
     if not names:
         raise InvalidArgument(f"{url} has only empty and hidden objects: check the prefix")
-    return sorted(names, key=_natural)
+    return sorted(names, key=natural_order)
+
+
+def live_parts(url: str, sizes: Mapping[str, int], dead: Collection[str]) -> tuple[list[str], str]:
+    """The `part_names` that belong to the table, and a note on the others. `dead`: see
+    commit_markers.py. Raises InvalidArgument, NotReady."""
+    live, skipped = list[str](), defaultdict[str, list[str]](list)
+    for name in part_names(url, sizes):
+        if name in dead:
+            skipped["are uncommitted or removed, by Databricks' markers"].append(name)
+        elif _NO_PART.fullmatch(name.rpartition("/")[2]):
+            skipped["are not parts of the table"].append(name)
+        else:
+            live.append(name)
+    note = "; ".join(f"skipped files that {why}: {listed(names)}" for why, names in skipped.items())
+    if not live:
+        raise InvalidArgument(f"{url} has no parts ({note}): check the prefix, or wait for its writer")
+    return live, note
 
 
 def _is_hidden(segment: str) -> bool:
     return segment.startswith(".") or (segment.startswith("_") and "=" not in segment)
 
 
-def _natural(name: str) -> tuple[list[str | int], str]:
+def natural_order(name: str) -> tuple[list[str | int], str]:
     return [int(piece) if at % 2 else piece for at, piece in enumerate(re.split(r"([0-9]+)", name))], name
+
+
+def folder_values(name: str) -> dict[str, str | None]:
+    """The text of a name's KEY=VALUE folders."""
+    pairs = (folder.split("=", 1) for folder in name.split("/")[:-1] if "=" in folder[1:])
+    return {unquote(key): None if value == NULL else unquote(value) for key, value in pairs}
 
 
 def partitions(url: str, names: Sequence[str]) -> list[dict[str, Value]]:

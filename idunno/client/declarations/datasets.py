@@ -13,7 +13,8 @@ from idunno.client.connection.base import log
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.serving.cluster_file import ClusterFile, location_fields, schedule_fields
 from idunno.features.locations.api import Location, LocationList
-from idunno.features.schedules.api import ADD_SCHEDULE, AddSchedule, ScheduleList
+from idunno.features.schedules.api import ScheduleList
+from idunno.features.schedules.client import put_schedule
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.urls import contains
 
@@ -82,4 +83,4 @@ def _schedule_steps(
             if application not in applications and spec.dataset.model not in models:
                 raise NotFound(f"schedule {name} uses {spec.dataset.model}, which is neither deployed nor in the file")
             change = Change("change" if name in there else "add", "schedule", name, what)
-            yield Step(change, partial(cluster._call, ADD_SCHEDULE, AddSchedule(spec)))
+            yield Step(change, partial(put_schedule, cluster, spec))

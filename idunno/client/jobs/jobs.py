@@ -209,6 +209,10 @@ class Jobs(Base):
         dry_run: bool = False,
         delete: bool = True,
         share_results: bool = False,
+        include: str | Sequence[str] = (),
+        exclude: str | Sequence[str] = (),
+        where: str | Sequence[str] = (),
+        keep_history: bool = False,
     ) -> Job:
         """Upload `data` and submit a batch job that runs a model or application on each row.
 
@@ -243,6 +247,8 @@ class Jobs(Base):
         file as a whole. `all` scores every file again, and `retry_errors` the parts with row
         errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts whose inputs
         are gone. `share_results` allows an output that more users can read than the input.
+        `include` and `exclude` are glob patterns of files, and `where` has conditions on partition
+        keys, as "day>=2026-01-01". `keep_history` leaves the results of earlier model versions.
 
         Raises NotFound, NotReady (the model is not deployed, with the reason), InvalidArgument,
         OSError, and with `output` also PermissionDenied and Conflict.
@@ -263,6 +269,10 @@ class Jobs(Base):
             "dry_run": dry_run,
             "delete": delete,
             "share_results": share_results,
+            "include": include,
+            "exclude": exclude,
+            "where": where,
+            "keep_history": keep_history,
         }
         if output is not None:
             if query:

@@ -26,7 +26,6 @@ QUIET_S: Final = 5.0
 """Planning takes a few seconds, which is no reason for a line in a script's log."""
 RATE_POLLS: Final = 60
 """The rate is that of so many polls: a minute at least, which covers the longest splits."""
-ONLY_FOR_DATASETS: Final = ("schema", "per_file", "all", "retry_errors", "delete", "share_results", "dry_run")
 
 
 def _schema(context: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, str]:
@@ -45,6 +44,10 @@ def _schema(context: click.Context, option: click.Parameter, given: Sequence[str
 
 
 dataset_options: Final = together(
+    repeated("--include", metavar="GLOB", help="Dataset: read only these files, as in 'train-*.parquet'."),
+    repeated("--exclude", metavar="GLOB", help="Dataset: skip these files or folders."),
+    repeated("--where", metavar="CONDITION", help="Dataset: score only these partitions, as in 'day>=2026-01-01'."),
+    click.option("--keep-history", is_flag=True, help="Dataset: leave the results of earlier model versions."),
     repeated(
         "--schema",
         callback=_schema,
@@ -72,8 +75,8 @@ def refuse_options() -> None:
     """For an ordinary job. Raises UsageError if one of these options was given."""
     context = click.get_current_context()
     for option in context.command.params:
-        name = option.name or ""
-        if name in ONLY_FOR_DATASETS and context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+        is_given = context.get_parameter_source(option.name or "") is click.core.ParameterSource.COMMANDLINE
+        if is_given and isinstance(option, click.Option) and (option.help or "").startswith("Dataset: "):
             from idunno.features.datasets.client import FOLDERS
 
             raise usage(f"{option.opts[0]} is only for dataset jobs: give --output {FOLDERS}")

@@ -16,7 +16,7 @@ from idunno.client.connection.base import POLL_MARGIN_S, POLL_PAUSE_S, Base, Dea
 from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.datasets.api import START_DATASET, StartDataset
 from idunno.features.tracing.client import join_trace
-from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.datasets.spec import DatasetSpec, option_of_version_8
 from idunno.jobs.urls import canonical, is_dataset_output
 from idunno.models import options
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
@@ -51,6 +51,7 @@ def spec_of(
         raise InvalidArgument(f"a dataset job cannot write {format}: choose parquet, csv or jsonl")
     if unknown := sorted(fields.keys() - set(DatasetSpec.__struct_fields__)):
         raise InvalidArgument(f"a dataset job has no option {unknown[0]}: see `idunno docs datasets`")
+    fields |= {name: [fields[name]] for name in ("include", "exclude", "where") if isinstance(fields.get(name), str)}
     fields |= {
         "model": model,
         "input": _input_url(data),
@@ -89,7 +90,14 @@ def refuse_options(given: Mapping[str, object]) -> None:
             raise InvalidArgument(f"`{name}` is only for dataset jobs: give `output` as {FOLDERS}")
 
 
+async def check_supported(client: Base, spec: DatasetSpec) -> None:
+    """Raises Incompatible if a node may drop one of the options."""
+    if option := option_of_version_8(spec):
+        await client._check_upgraded(8, option)
+
+
 async def start(client: Base, spec: DatasetSpec) -> JobInfo:
+    await check_supported(client, spec)
     job = new_request()
     with compat.needs_version_7("dataset jobs"):
         await client._call(START_DATASET, StartDataset(job, spec))

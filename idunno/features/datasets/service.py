@@ -14,7 +14,8 @@ from idunno.coordinator.state_machine.schema.dataset_commands import SubmitDatas
 from idunno.features.datasets.api import DATASET_REPORT, START_DATASET, GetReport, StartDataset
 from idunno.jobs import urls
 from idunno.jobs.datasets.pieces import check_schema, options_of
-from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec
+from idunno.jobs.datasets.selection import Selection
+from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, option_of_version_8
 from idunno.models import options
 from idunno.scheduler.handlers.jobs import visible
 from idunno.wire.calls import Actor, Call, Empty, Registrar
@@ -44,7 +45,11 @@ class DatasetService:
             raise InvalidArgument("give either the columns to keep, or keep all")
         options.encode(options_of(spec))
         check_schema(spec.schema)
-        (await self._coordinator.read(READ_S)).roster.require_version(SINCE[SubmitDataset], "a dataset job")
+        Selection(spec)
+        roster = (await self._coordinator.read(READ_S)).roster
+        roster.require_version(SINCE[SubmitDataset], "a dataset job")
+        if option := option_of_version_8(spec):
+            roster.require_version(8, option)
         await self._runs.stores.check(
             actor.name, spec.input.removesuffix("/"), spec.output, share_results=spec.share_results
         )

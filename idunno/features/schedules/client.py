@@ -6,7 +6,7 @@ from typing import Any
 
 from idunno.client import compat
 from idunno.client.connection.base import Base, new_request
-from idunno.features.datasets.client import spec_of
+from idunno.features.datasets.client import check_supported, spec_of
 from idunno.features.schedules.api import (
     ACCEPT_SCHEDULE,
     ADD_SCHEDULE,
@@ -38,7 +38,7 @@ class Schedules(Base):
         >>> await cluster.add_schedule("day", "iris", "sdfs:in/", output="sdfs:out/", cron="@daily")
         """
         spec = ScheduleSpec(name=name, dataset=spec_of(model, data, output, **options), cron=cron, time_zone=time_zone)
-        return await _call(self, ADD_SCHEDULE, AddSchedule(spec))
+        return await put_schedule(self, spec)
 
     async def schedules(self) -> list[ScheduleInfo]:
         """List your schedules with their last and next runs. Admins see all.
@@ -90,6 +90,11 @@ class Schedules(Base):
         >>> await cluster.remove_schedule("nightly")
         """
         await _call(self, REMOVE_SCHEDULE, ByName(name))
+
+
+async def put_schedule(client: Base, spec: ScheduleSpec) -> ScheduleInfo:
+    await check_supported(client, spec.dataset)
+    return await _call(client, ADD_SCHEDULE, AddSchedule(spec))
 
 
 async def _call(client: Base, method: Method[Q, A], request: Q) -> A:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument, NotReady
-from idunno.formats import members, table_parts
+from idunno.formats import commit_markers, members, table_parts
 from idunno.formats.detection import kind_of_name
 from idunno.formats.table_parts import Value
 from idunno.jobs import urls
 from idunno.jobs.datasets.pieces import Kind
+from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.store import SPECIAL, Entry
 from idunno.models.columns import listed
 from idunno.models.signature import IMAGE, SPEECH, Signature, takes_files, takes_text
@@ -20,6 +21,8 @@ class Listing(NamedTuple):
     folder: str
     files: Sequence[Entry]
     is_one_file: bool = False  # the user has named it
+    markers: Mapping[str, bytes] = {}  # see commit_markers.py
+    may_have_log: bool = False  # it could be part of a table, whose log the user may not list
 
 
 class Inputs(NamedTuple):
@@ -45,14 +48,22 @@ def media_of(signature: Signature | None) -> members.Media:
     return members.RECORDINGS if signature is not None and signature.task == SPEECH else members.IMAGES
 
 
-def select_inputs(listing: Listing, signature: Signature | None) -> Inputs:
+def select_inputs(listing: Listing, signature: Signature | None, selection: Selection) -> Inputs:
     """Raises InvalidArgument."""
     url, is_one = listing.folder, listing.is_one_file
     files = [
         one for one in listing.files if is_one or (members.is_user_file(one.name) and not one.name.endswith("_SUCCESS"))
     ]
     if not files:
-        raise InvalidArgument(f"{url} does not exist, or has no files: check the URL, and that all nodes reach it")
+        advice = (
+            "give a folder, and its pattern with --include"
+            if "*" in url
+            else "check the URL, and that all nodes reach it"
+        )
+        raise InvalidArgument(f"{url} does not exist, or has no files: {advice}")
+    files = [file for file in files if selection.takes(file.name)]
+    if not files:
+        raise InvalidArgument(f"no file in {url} passes --include, --exclude and --where: check them")
     kind, note = _grouped_kind(files, signature, is_one), ""
     if kind == "media" and (not takes_files(signature) or media_of(signature) is members.RECORDINGS):
         places, note = members.choose([file.name for file in files], media_of(signature))
@@ -64,8 +75,10 @@ def select_inputs(listing: Listing, signature: Signature | None) -> Inputs:
             f"skipped files that are not .txt: {listed(others)}" if others else "",
         )
     elif not kind:
-        files = files if is_one else _tables(listing)
+        files, note = (files, "") if is_one else _tables(listing, files, selection)
         kind = _table_kind(url, files)
+        if listing.may_have_log and kind == "parquet":
+            note = "; ".join(filter(None, (note, table_parts.UNCHECKED_LOG)))
     for file in files:
         urls.join(url, file.name)
         if file.version == SPECIAL:
@@ -74,6 +87,7 @@ def select_inputs(listing: Listing, signature: Signature | None) -> Inputs:
             )
     examples = {folder_of(file.name): file.name for file in files}
     partitions = table_parts.partitions(url, list(examples.values()))
+    selection.check_keys(table_parts.folder_values(files[0].name))
     return Inputs(url, kind, files, dict(zip(examples, partitions, strict=True)), note)
 
 
@@ -93,13 +107,24 @@ def _is_text(file: Entry) -> bool:
     return file.name.lower().endswith(".txt")
 
 
-def _tables(listing: Listing) -> list[Entry]:
-    by_name = {file.name: file for file in listing.files}
-    sizes = {file.name: file.size or int(file.version == SPECIAL) for file in listing.files}
+def _tables(listing: Listing, chosen: Sequence[Entry], selection: Selection) -> tuple[list[Entry], str]:
+    """The parts among the chosen files, and a note. No pattern hides a log or a running write."""
+    url, by_name = listing.folder, {file.name: file for file in listing.files}
+    table_parts.check_no_log(url, by_name)
+    sizes = {file.name: file.size or int(file.version == SPECIAL) for file in chosen}
+    writes = {
+        name.partition("_temporary/")[0]: name
+        for name in by_name
+        if "_temporary/" in name and not selection.excludes(name) and selection.covers(name)
+    }
+    sizes |= {
+        name: 0 for folder, name in writes.items() if name not in sizes and any(one.startswith(folder) for one in sizes)
+    }
     try:
-        return [by_name[name] for name in table_parts.part_names(listing.folder, sizes) if members.is_user_file(name)]
+        names, note = table_parts.live_parts(url, sizes, commit_markers.dead_parts(url, by_name, listing.markers))
     except NotReady as error:
         raise InvalidArgument(str(error)) from error
+    return [by_name[name] for name in names], note
 
 
 def _table_kind(url: str, files: Sequence[Entry]) -> Kind:

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.jobs.datasets.manifest import REMOVED_MAX, Manifest, Part
+from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetReport, FailedFile
 from idunno.jobs.store import Entry
 
@@ -48,9 +49,10 @@ def failed_files(manifest: Manifest) -> dict[str, str]:
     return {file.name: part.error for part in pending for file in part.inputs}
 
 
-def obsolete_parts(manifest: Manifest, *, delete: bool) -> list[Part]:
-    """`delete`: also those whose inputs are gone."""
-    return [part for part in manifest.parts if (delete if part.is_orphan else part.state == "superseded")]
+def obsolete_parts(manifest: Manifest, selection: Selection, *, delete: bool) -> list[Part]:
+    """`delete`: also those whose inputs are gone. Partitions outside `--where` stay."""
+    obsolete = (part for part in manifest.parts if (delete if part.is_orphan else part.state == "superseded"))
+    return [part for part in obsolete if selection.reaches(part.name)]
 
 
 def without(manifest: Manifest, deleted: Collection[Part]) -> Manifest:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import count, islice, pairwise
 from typing import Final, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
@@ -14,6 +15,7 @@ from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import Manifest, Part, part_name
 from idunno.jobs.datasets.outcome import first_of, obsolete_parts
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Span
+from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.sizing import RunCapacity, Sizer
 from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec
 from idunno.jobs.datasets.stored_plan import Split
@@ -88,13 +90,17 @@ class Planner:
         if self._spec.all or (self._spec.retry_errors and part.row_errors) or part.state != "done":
             return False
         is_intact = part.name in self._output and self._output[part.name].version == part.version
-        return is_intact and (part.model, part.options) == self._recipe
+        return is_intact and self._has_recipe(part)
+
+    def _has_recipe(self, part: Part) -> bool:
+        """`check_history` has made sure that the parts of other versions fit beside new ones."""
+        return self._spec.keep_history or (part.model, part.options) == self._recipe
 
     def _reused_tables(self, recorded: Iterable[Part]) -> Iterator[Part]:
         """Another model or other options need other splits."""
         by_file: dict[str, list[Part]] = defaultdict(list)
         for part in () if self._spec.all else recorded:
-            if part.inputs == [self._files.get(part.inputs[0].name)] and (part.model, part.options) == self._recipe:
+            if part.inputs == [self._files.get(part.inputs[0].name)] and self._has_recipe(part):
                 by_file[part.inputs[0].name].append(part)
         for parts in by_file.values():
             if _are_consecutive([part.span for part in parts]) and not all(part.error for part in parts):
@@ -183,7 +189,8 @@ class Planner:
 
     def _report(self, manifest: Manifest, pending: Sequence[Part]) -> DatasetReport:
         scored = dict.fromkeys(file.name for part in pending for file in part.inputs)
-        names = (*manifest.removed, *(part.name for part in obsolete_parts(manifest, delete=self._spec.delete)))
+        obsolete = obsolete_parts(manifest, Selection(self._spec), delete=self._spec.delete)
+        names = (*manifest.removed, *(part.name for part in obsolete))
         deleted = [name for name in names if name in self._output]
         return DatasetReport(
             scored=len(scored),
@@ -192,6 +199,24 @@ class Planner:
             scored_files=first_of(scored) if self._spec.dry_run else [],
             deleted_parts=first_of(deleted),
         )
+
+
+def check_history(spec: DatasetSpec, last: Manifest, manifest: Manifest) -> str:
+    """A note on the parts that `--where` leaves alone. Raises InvalidArgument if those, or the ones
+    that `--keep-history` leaves, would not form one table with this run's."""
+    selection, done = Selection(spec), [part for part in last.parts if part.state == "done"]
+    outside = sum(not selection.reaches(part.name) for part in done)
+    if outside or (done and spec.keep_history and not spec.all):
+        advice = f"choose another output, or score everything again with --all{', without --where' if outside else ''}"
+        if changed := sorted(
+            name for name in last.options | manifest.options if last.options.get(name) != manifest.options.get(name)
+        ):
+            raise InvalidArgument(f"the earlier results were made with other options ({', '.join(changed)}): {advice}")
+        if msgspec.json.encode(last.types.outputs) != msgspec.json.encode(manifest.types.outputs):
+            raise InvalidArgument(
+                f"the earlier results have other output columns or types than the model gives: {advice}"
+            )
+    return f"earlier results outside --where stay as they are (parts: {outside:,})" if outside else ""
 
 
 def _stem(name: str) -> str:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
 from idunno.base.structs import AsDataclass
+
+_IN_VERSION_7: Final = frozenset(
+    {"model", "input", "output", "keep", "keep_all", "column", "params", "format", "escape_formulas", "schema"}
+    | {"per_file", "batch_size", "all", "retry_errors", "dry_run", "delete", "share_results", "retain"}
+)
 
 
 class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_defaults=True):
@@ -31,6 +36,16 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     delete: bool = True  # parts whose inputs are gone
     share_results: bool = False  # more users may read the output than the input
     retain: str = ""  # how long the finished job is kept, as in "7d"; "": as the cluster says. Its output stays
+    include: tuple[str, ...] = ()  # glob patterns
+    exclude: tuple[str, ...] = ()
+    where: tuple[str, ...] = ()  # conditions on partition keys
+    keep_history: bool = False  # a new version of the model scores only new and changed files
+
+
+def option_of_version_8(spec: DatasetSpec) -> str:
+    """An option in use that nodes of 0.4.0 would ignore; "" if there is none."""
+    used = (field.name for field in msgspec.structs.fields(spec) if getattr(spec, field.name) != field.default)
+    return next((f"--{name.replace('_', '-')}" for name in used if name not in _IN_VERSION_7), "")
 
 
 class DatasetInfo(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):

@@ -53,8 +53,8 @@ async def check_gone(run: Run, names: Set[str]) -> None:
     """Raises InvalidArgument unless a second listing has inputs, but none of these."""
     if not names:
         return
-    listing = await list_input(run.store, run.spec.input)
-    inputs = await run.runs.offload(lambda: select_inputs(listing, run.signature))
+    listing = await list_input(run.store, run.spec.input, run.scratch)
+    inputs = await run.runs.offload(lambda: select_inputs(listing, run.signature, run.selection))
     if (back := next((file.name for file in inputs.files if file.name in names), None)) is not None:
         raise InvalidArgument(f"{back} was missing from the input, and is back: nothing was deleted; run again")
 
@@ -91,7 +91,7 @@ async def _delete_obsolete(
     run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str]
 ) -> tuple[Manifest, list[Entry]]:
     """After a failure, only what would leave the rows of a scored file there twice."""
-    obsolete = outcome.obsolete_parts(manifest, delete=run.spec.delete and not failed)
+    obsolete = outcome.obsolete_parts(manifest, run.selection, delete=run.spec.delete and not failed)
     obsolete = [part for part in obsolete if failed.isdisjoint(file.name for file in part.inputs)]
     await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
     files = [output[name] for name in (*manifest.removed, *(part.name for part in obsolete)) if name in output]

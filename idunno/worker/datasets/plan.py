@@ -22,7 +22,7 @@ from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import GROUPED, Layout
-from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan
+from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, check_history
 from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost, RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
@@ -42,8 +42,8 @@ GUESSED_WORKERS: Final = 8
 async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     """Decide what the run scores and deletes, and store that unless it is a dry run."""
     spec, offload = run.spec, run.runs.offload
-    listing, output = await list_input(run.store, spec.input), await run.output.files()
-    inputs = await offload(lambda: select_inputs(listing, run.signature))
+    listing, output = await list_input(run.store, spec.input, run.scratch), await run.output.files()
+    inputs = await offload(lambda: select_inputs(listing, run.signature, run.selection))
     if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument("each file of this input is one row, which has no columns: leave out --keep and --column")
     source, last = run.source(inputs.folder, inputs.kind), await _last_manifest(run, output)
@@ -68,12 +68,13 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         removed=last.removed if last else [],
         parts=last.parts if last else [],
     )
+    untouched = await offload(lambda: check_history(spec, last, manifest)) if last else ""
     capacity = _capacity(run)
     planner = await offload(lambda: Planner(spec, inputs, manifest, output, capacity))
     _warm_up(run, inputs, planner.expected_splits)
     layouts = await _layouts(run, source, inputs, planner.to_divide)
     plan = await offload(lambda: planner.plan(layouts))
-    note = "; ".join(filter(None, (inputs.note, note)))
+    note = "; ".join(filter(None, (inputs.note, untouched, note)))
     done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
     staged = await offload(lambda: manifests.staged_files(output.values()))
     is_complete = SUCCESS in output and last is not None and not last.plan

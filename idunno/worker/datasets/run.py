@@ -17,6 +17,7 @@ from idunno.coordinator.state_machine.schema.names import splits_file
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.jobs.datasets.manifest import Outcomes
 from idunno.jobs.datasets.pieces import Kind, options_of
+from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.datasets.stored_plan import Split, StoredPlan
 from idunno.jobs.store import Stores
@@ -133,6 +134,7 @@ class Run:
         self.lease = lease
         self.node = node
         self.spec = msgspec.json.decode(record.dataset.spec, type=DatasetSpec)
+        self.selection = Selection(self.spec)
         self.options = options.encode(options_of(self.spec))
         self.store = runs.stores.of(record.client)
         self.scratch = scratch

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
-from idunno.formats import table_parts
+from idunno.formats import commit_markers, table_parts
 from idunno.formats.detection import HEAD_BYTES
 from idunno.formats.table_parts import Value
 from idunno.ipc.control import Inspect, Inspected
@@ -39,7 +39,7 @@ class Inspectors(NamedTuple):
     texts: Inspector
 
 
-async def list_input(store: Store, url: str) -> Listing:
+async def list_input(store: Store, url: str, scratch: Scratch) -> Listing:
     """Raises InvalidArgument for a partition of a table that has a log."""
     parent, name = urls.split(url)
     if name and not url.endswith("/"):
@@ -49,10 +49,28 @@ async def list_input(store: Store, url: str) -> Listing:
     folder = urls.as_folder(url)
     while name:
         parent, name = urls.split(parent)
+    may_have_log = False
     for log in table_parts.logs_above(folder.removeprefix(parent).removesuffix("/")):
-        with suppress(PermissionDenied):  # a user may have the right to list only the input
+        try:
             table_parts.check_no_log(folder, [f"{log}/{file.name}" for file in await store.list(f"{parent}{log}/")])
-    return Listing(folder, await store.list(folder))
+        except PermissionDenied:  # a user may have the right to list only the input
+            may_have_log = True
+    files = await store.list(folder)
+    return Listing(folder, files, markers=await _markers(store, folder, files, scratch), may_have_log=may_have_log)
+
+
+async def _markers(store: Store, folder: str, files: Sequence[Entry], scratch: Scratch) -> dict[str, bytes]:
+    """The contents of Databricks' commit markers."""
+    by_name = {file.name: file for file in files if "_committed_" in file.name}
+    names = commit_markers.markers_to_read(folder, {name: file.size for name, file in by_name.items()})
+    if not names:
+        return {}
+    offsets = accumulate((by_name[name].size for name in names), initial=0)
+    copies = [Copy(by_name[name], 0, by_name[name].size, at) for name, at in zip(names, offsets, strict=False)]
+    async with scratch.file() as path:
+        await store.fetch(folder, copies, path)
+        content = await scratch.disk.read_all(path, bytes_max=commit_markers.BYTES_MAX)
+    return {copy.file.name: content[copy.offset : copy.offset + copy.end] for copy in copies}
 
 
 def _union(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:

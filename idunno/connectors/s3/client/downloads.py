@@ -65,6 +65,8 @@ async def objects_below(bucket: Bucket, prefix: str) -> dict[str, Object]:
 
 def _is_marker(one: Object) -> bool:
     name = one.key.rpartition("/")[2]
+    if name.startswith("_started_"):  # an empty file, by which Databricks marks a write
+        return False
     return not one.size and ("." not in name or "=" in name or name.endswith("_$folder$"))
 
 

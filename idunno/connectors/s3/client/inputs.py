@@ -4,18 +4,19 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from collections.abc import Generator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import IO, Final
 
 from idunno.base.errors import PermissionDenied
-from idunno.base.tasks import in_thread
+from idunno.base.tasks import for_each, in_thread
+from idunno.client.connection.base import log
 from idunno.client.files.remote import local_copy
 from idunno.client.jobs.connectors import Input, Source
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket
-from idunno.connectors.s3.client.downloads import Download, Object, check_unchanged, find
+from idunno.connectors.s3.client.downloads import REQUESTS, Download, Object, check_unchanged, find
 from idunno.connectors.s3.client.text_parts import merge_csv, merge_json_lines
-from idunno.formats import table_parts
+from idunno.formats import commit_markers, table_parts
 from idunno.formats.archive_names import wanted
 from idunno.formats.detection import kind_of_name
 
@@ -37,8 +38,7 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
             await check_unchanged(bucket, found)
             on_error.pop_all()
         return folder
-    names = table_parts.part_names(bucket.url(), {name: one.size for name, one in found.items()})
-    await _check_no_log_above(bucket)
+    names = await _table_parts(bucket, download, found)
     if len(names) == 1 and not table_parts.partitions(bucket.url(), names)[0]:
         return await _one(bucket, download, found[names[0]], any_files)
     # Names are checked first, so that a wrong prefix is refused before it is downloaded.
@@ -49,12 +49,27 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
         return await _merged(bucket.url(), copies, names)
 
 
-async def _check_no_log_above(bucket: Bucket) -> None:
-    for prefix in table_parts.logs_above(bucket.key):
-        # A user may have the right to list only the input.
-        with suppress(PermissionDenied):
+async def _table_parts(bucket: Bucket, download: Download, found: dict[str, Object]) -> list[str]:
+    """The objects that hold the table's rows. Logs a note on the others."""
+    sizes, markers = {name: one.size for name, one in found.items()}, dict[str, bytes]()
+
+    async def read(name: str) -> None:
+        markers[name] = bytes(await download.read(found[name], 0, sizes[name]))
+
+    await for_each(commit_markers.markers_to_read(bucket.url(), sizes), read, REQUESTS)
+    names, skipped = table_parts.live_parts(
+        bucket.url(), sizes, commit_markers.dead_parts(bucket.url(), sizes, markers)
+    )
+    if skipped:
+        log.warning("note: %s", skipped)
+    try:
+        for prefix in table_parts.logs_above(bucket.key):
             async for page in bucket.pages(prefix):
                 table_parts.check_no_log(bucket.url(), [meta["path"] for meta in page])
+    except PermissionDenied:  # a user may have the right to list only the input
+        if kind_of_name(names[0]) == "parquet":
+            log.warning("note: %s", table_parts.UNCHECKED_LOG)
+    return names
 
 
 async def _one(bucket: Bucket, download: Download, one: Object, any_files: bool) -> tuple[IO[bytes], str]:

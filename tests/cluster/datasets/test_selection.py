@@ -1,0 +1,57 @@
+from __future__ import annotations
+
+import json
+
+import pytest
+
+pytestmark = pytest.mark.cluster
+
+
+def test_patterns_say_what_the_table_is(lake):
+    for x, name in enumerate(["train-0.parquet", "train-1.parquet", "test-0.csv"]):
+        lake.put(name, {"x": [x]})
+    assert lake.run(include="train-*").scored == 2
+    report = lake.run(include="train-*", exclude="*-0.*")
+    assert (report.scored, report.deleted, list(lake.table().y)) == (0, 1, [2])
+    lake.run(include="tarin-*", state="failed")
+    assert list(lake.table().y) == [2]
+
+
+def test_where_leaves_the_results_of_other_partitions(lake):
+    for day in (8, 9, 10):
+        lake.put(f"day={day}/a.parquet", {"x": [day]})
+    lake.put("day=11/_temporary/0/a.parquet", b"PAR1")
+    assert lake.run(where="day<10").scored == 2
+    (lake.input / "day=9/a.parquet").unlink()
+    report = lake.run(where=["day>=9", "day!=11"])
+    assert (report.scored, report.deleted, sorted(lake.table().y)) == (1, 1, [16, 20])
+    lake.run(where="day=10", format="csv", state="failed")
+    lake.run(where=["day=10", "x=1"], state="failed")
+    assert sorted(lake.table().y) == [16, 20]
+
+
+def test_history_stays_with_the_version_that_scored_it(lake):
+    lake.put("a.csv", {"x": [1]})
+    lake.run(keep_history=True)
+    (version,) = lake.table().model_version
+    lake.deploy("double")
+    assert lake.run(keep_history=True).scored == 0
+    lake.put("b.csv", {"x": [2]})
+    assert lake.run(keep_history=True).scored == 1
+    lake.run(keep_history=True, keep="x", state="failed")
+    lake.run("inverse", keep_history=True, state="failed")
+    assert list(lake.table().model_version) == [version, version + 1]
+    assert lake.run().scored == 1
+    assert set(lake.table().model_version) == {version + 1}
+
+
+def test_only_committed_parts_are_scored(lake):
+    for write in (1, 2, 3):
+        lake.put(f"k=a/_started_{write}", b"")
+        lake.put(f"k=a/part-0-tid-{write}-u.csv", {"x": [write]})
+    for write, removed in ((1, []), (2, ["part-0-tid-1-u.csv"])):
+        marker = {"added": [f"part-0-tid-{write}-u.csv"], "removed": removed}
+        lake.put(f"k=a/_committed_{write}", json.dumps(marker).encode())
+    lake.run(include="*.csv")
+    assert list(lake.table().y) == [4]
+    assert "tid-3" in lake.info.note

@@ -1,0 +1,79 @@
+from __future__ import annotations
+
+import pytest
+
+from idunno.base.errors import InvalidArgument
+from idunno.formats.commit_markers import dead_parts
+from idunno.jobs.datasets.inputs import Listing, select_inputs
+from idunno.jobs.datasets.selection import Selection
+from idunno.jobs.datasets.spec import DatasetSpec, option_of_version_8
+from idunno.jobs.store import Entry
+
+
+def spec(**options):
+    return DatasetSpec(model="m", input="sdfs:in/", output="sdfs:out/", **options)
+
+
+def inputs_of(names, **options):
+    listing = Listing("sdfs:in/", [Entry(name, 1, "1") for name in names])
+    return select_inputs(listing, None, Selection(spec(**options)))
+
+
+@pytest.mark.parametrize(
+    ("condition", "passing", "failing"),
+    [
+        ("k>=9", "10", "8"),
+        ("k < -1.5", "-2", "-1"),
+        ("k=1", "01", "10"),
+        ("k=007", "007", "7"),
+        ("k == 'a,b', New York", "a%2Cb", "a"),
+        ("k=Ulm, New York", "New%20York", "ulm"),
+        ("k!=a,b", "__HIVE_DEFAULT_PARTITION__", "b"),
+        ("k>a", "b", "__HIVE_DEFAULT_PARTITION__"),
+        ("k=True", "true", "false"),
+        ("k>=2026-2-1", "2026-02-01", "2026-01-31"),
+    ],
+)
+def test_conditions(condition, passing, failing):
+    selection = Selection(spec(where=(condition,)))
+    assert selection.takes(f"k={passing}/a.csv")
+    assert not selection.takes(f"k={failing}/a.csv")
+
+
+@pytest.mark.parametrize("text", ["", "k", "k=", "k>1,2", "k=1 and j=2", "k=>1", "k<>1", "k='a", "k=1,", "j=1", "k>x"])
+def test_unclear_condition_is_refused(text):
+    with pytest.raises(InvalidArgument):
+        inputs_of(["k=1/a.csv"], where=(text,))
+
+
+@pytest.mark.parametrize("pattern", ["a*", "d", "d/", "d/e", "./d/*.csv", "**/a.csv", "**/d/**", "d/e/**/?.csv"])
+def test_patterns(pattern):
+    names = ["d/e/a.csv", "dd/b.csv"]
+    assert [file.name for file in inputs_of(names, include=(pattern,)).files] == names[:1]
+    assert [file.name for file in inputs_of(names, exclude=(pattern,)).files] == names[1:]
+
+
+@pytest.mark.parametrize("other", ["manifest", "venue_manifest", "README.md", "readme.txt", "k=1/b.csv._COPYING_"])
+def test_file_beside_parts_is_skipped_with_a_note(other):
+    inputs = inputs_of(["k=1/manifest.csv", other])
+    assert [file.name for file in inputs.files] == ["k=1/manifest.csv"]
+    assert other in inputs.note
+
+
+@pytest.mark.parametrize("hidden", [".hoodie/1.commit", "_temporary/0/k=1/b.csv"])
+def test_include_hides_neither_a_log_nor_a_running_write(hidden):
+    with pytest.raises(InvalidArgument):
+        inputs_of(["k=1/a.csv", hidden], include=("k=1/*",))
+
+
+def test_commit_markers():
+    names = ["p-tid-1-vacuumed", "p-tid-2-won", "p-tid-2-lost", "_started_3", "p-tid-3-open", "old", "d/old"]
+    markers = {"_committed_2": b'{"added": ["p-tid-2-won"], "removed": ["old"]}'}
+    assert dead_parts("in/", names, markers) == {"p-tid-2-lost", "p-tid-3-open", "old"}
+    with pytest.raises(InvalidArgument):
+        dead_parts("in/", names, {"_committed_2": b'{"added": ['})
+
+
+def test_only_new_options_wait_for_the_upgrade():
+    assert not option_of_version_8(spec(keep_all=True, delete=False, schema={"a": "bool"}))
+    assert option_of_version_8(spec(keep_history=True)) == "--keep-history"
