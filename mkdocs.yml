@@ -120,6 +120,7 @@ nav:
       - reference/cli.md
       - reference/json-output.md
       - reference/python-api.md
+      - reference/python-types.md
       - reference/http-api.md
       - reference/http-requests.md
       - reference/node-toml.md

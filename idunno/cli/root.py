@@ -75,9 +75,10 @@ def shell(ctx: click.Context, keep_going: bool) -> None:
 
 # Within a section, `idunno --help` lists the commands in this order.
 for _module in (
+    local_nodes,
+    trial,
     models,
     predictions,
-    trial,
     chat,
     jobs,
     locations,
@@ -89,8 +90,6 @@ for _module in (
     streams,
     accuracy,
     owners,
-    network,
-    local_nodes,
     members,
     top,
     dashboard,
@@ -99,6 +98,7 @@ for _module in (
     service,
     logins,
     tokens_and_users,
+    network,
     recovery,
     files,
     upkeep,

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
 @command(
     "infer",
-    section=Section.MODELS,
+    section=Section.EVERYDAY,
     brief="run a batch job",
     example="idunno infer churn customers.csv --output scored.csv --keep customer_id",
 )
@@ -340,7 +340,7 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
     note(text)
 
 
-@command("jobs", section=Section.MODELS, brief="list your jobs", example="idunno jobs --all")
+@command("jobs", section=Section.JOBS, brief="list your jobs", example="idunno jobs --all")
 @click.option("--all", "everybody", is_flag=True, help="Show the jobs of all users.")
 def jobs(everybody: bool) -> None:
     """List your jobs and trainings, with their progress, stored bytes, and what each waits for."""
@@ -367,7 +367,7 @@ def jobs(everybody: bool) -> None:
     result(rows, lambda: render.table_of(rows, *columns, ids=("job", "reason"), spare=spare, reason="reason"))
 
 
-@command("cancel", section=Section.MODELS, brief="stop a job", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
+@command("cancel", section=Section.JOBS, brief="stop a job", example="idunno cancel 3f0c2a9e41d84a05b6c1de9f0a7b2c3d")
 @click.argument("job", type=JOB)
 def cancel(job: str) -> None:
     """Cancel JOB, the id of a job or training. The results that a job already has are kept."""
@@ -380,7 +380,7 @@ def cancel(job: str) -> None:
 
 @command(
     "forget",
-    section=Section.MODELS,
+    section=Section.JOBS,
     brief="remove finished jobs",
     example="idunno forget 3f0c2a9e41d84a05b6c1de9f0a7b2c3d",
 )
@@ -415,7 +415,7 @@ def _forget_old(age_s: float, *, everybody: bool, dry_run: bool, yes: bool) -> N
     result(gone, f"{count} to forget, with {size}" if dry_run else f"{count} forgotten, {size} freed")
 
 
-@command("retention", section=Section.MODELS, brief="how long jobs stay", example="idunno retention 7d")
+@command("retention", section=Section.JOBS, brief="how long jobs stay", example="idunno retention 7d")
 @click.argument("age_s", type=Age(), required=False, metavar="[TIME]")
 @click.option("--job", type=JOB, metavar="JOB", help="Of this job, not of the cluster.")
 def retention(age_s: float | None, job: str | None) -> None:
@@ -436,7 +436,7 @@ def retention(age_s: float | None, job: str | None) -> None:
 
 @command(
     "results",
-    section=Section.MODELS,
+    section=Section.JOBS,
     brief="get a job's results",
     example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output results.jsonl",
 )

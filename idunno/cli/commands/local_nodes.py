@@ -97,7 +97,7 @@ def _how_to_reach(path: Path) -> str:
     return export_line(path)
 
 
-@command("up", section=Section.CLUSTER, brief="start a local cluster", example="idunno up --nodes 5")
+@command("up", section=Section.EVERYDAY, brief="start a local cluster", example="idunno up --nodes 5")
 @click.option("--nodes", type=Count(min=1), metavar="N", help="The number of nodes. [default: 5]")
 @dir_option("The cluster's directory. [default: WHERE]")
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The first node's port. [default: 7400]")

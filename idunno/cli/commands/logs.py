@@ -163,7 +163,9 @@ async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is
         await asyncio.sleep(max(FOLLOW_S, 10 * max(found.node_seconds.values(), default=0.0)))
 
 
-@command("logs", section=Section.TOOLS, brief="show recent log lines", example="idunno logs --level warning --since 1h")
+@command(
+    "logs", section=Section.EVERYDAY, brief="show recent log lines", example="idunno logs --level warning --since 1h"
+)
 @click.argument("pattern", type=Text(empty=True), required=False)
 @click.option(
     "--model", type=MODEL, metavar="NAME", help="Print what this model has printed instead (owners and admins)."

@@ -75,7 +75,7 @@ def _resources(member: Member) -> dict[str, object]:
     }
 
 
-@command("status", section=Section.CLUSTER, brief="show cluster health", example="idunno status")
+@command("status", section=Section.EVERYDAY, brief="show cluster health", example="idunno status")
 @click.option("--check", is_flag=True, help="Exit with 1 on an urgent problem, or until nodes and models are ready.")
 @click.option(
     "--wait",

@@ -30,7 +30,7 @@ NAMES_SHOWN: Final = 8
 
 
 @command(
-    "deploy", section=Section.MODELS, brief="serve a model", example="idunno deploy digits digits.onnx --workers 3"
+    "deploy", section=Section.EVERYDAY, brief="serve a model", example="idunno deploy digits digits.onnx --workers 3"
 )
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
@@ -346,7 +346,7 @@ def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
     result(removal, f"{name} undeployed")
 
 
-@command("models", section=Section.MODELS, brief="list or show models", example="idunno models digits")
+@command("models", section=Section.EVERYDAY, brief="list or show models", example="idunno models digits")
 @click.argument("name", type=MODEL, required=False)
 @click.option("--toml", "as_toml", is_flag=True, help="Print the signature of NAME as a model.toml.")
 def models(name: str | None, as_toml: bool) -> None:

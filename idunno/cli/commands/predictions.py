@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from idunno.client.serving.predictions import Prediction
 
 
-@command("predict", section=Section.MODELS, brief="get a prediction", example="idunno predict digits seven.png")
+@command("predict", section=Section.EVERYDAY, brief="get a prediction", example="idunno predict digits seven.png")
 @click.argument("model", type=MODEL)
 @click.argument("data", nargs=-1, required=True, metavar="VALUE|FILE...")
 @click.option("--no-stream", is_flag=True, help="Print the whole output at the end, even if the model streams.")

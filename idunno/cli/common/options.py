@@ -261,10 +261,16 @@ def _common() -> list[click.Parameter]:
     ]
 
 
+DATASET_HELP: Final = "Dataset: "
+"""The beginning of the help of each option that only dataset jobs have."""
+
+
 class Section(Enum):
     """The sections of `idunno --help`, in order."""
 
-    MODELS = "Models and jobs"
+    EVERYDAY = "Everyday commands"
+    MODELS = "Models"
+    JOBS = "Jobs, datasets and streams"
     CLUSTER = "Clusters and nodes"
     FILES = "Files"
     TOOLS = "Logs and tools"
@@ -280,6 +286,18 @@ class Command(click.Command):
         super().__init__(name, epilog=f"\b\nExample:\n  {example}", short_help=brief or None, **attributes)
         self.example, self.section = example, section
         self.params.extend(_common())
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the options of dataset jobs under a heading of their own."""
+        rows = [row for option in self.get_params(ctx) if (row := option.get_help_record(ctx))]
+        of_datasets = {names: text.removeprefix(DATASET_HELP) for names, text in rows if text.startswith(DATASET_HELP)}
+        if not of_datasets:
+            super().format_options(ctx, formatter)
+            return
+        with formatter.section("Options"):
+            formatter.write_dl([(names, text) for names, text in rows if names not in of_datasets])
+        with formatter.section("Options of dataset jobs"):
+            formatter.write_dl([(names, text[0].upper() + text[1:]) for names, text in of_datasets.items()])
 
 
 class Group(Command, click.Group):

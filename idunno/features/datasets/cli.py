@@ -13,7 +13,7 @@ import click
 from idunno.base.errors import ModelFailed, PermissionDenied
 from idunno.cli.common import render
 from idunno.cli.common.job_summary import job_result, keeps_running, show_submitted
-from idunno.cli.common.options import repeated, together
+from idunno.cli.common.options import DATASET_HELP, repeated, together
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 
@@ -76,7 +76,7 @@ def refuse_options() -> None:
     context = click.get_current_context()
     for option in context.command.params:
         is_given = context.get_parameter_source(option.name or "") is click.core.ParameterSource.COMMANDLINE
-        if is_given and isinstance(option, click.Option) and (option.help or "").startswith("Dataset: "):
+        if is_given and isinstance(option, click.Option) and (option.help or "").startswith(DATASET_HELP):
             from idunno.features.datasets.client import FOLDERS
 
             raise usage(f"{option.opts[0]} is only for dataset jobs: give --output {FOLDERS}")

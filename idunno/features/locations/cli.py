@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from idunno.features.locations.api import Location, LocationCheck
 
 
-@group("location", section=Section.MODELS, brief="S3 and shared folders", example="idunno location ls")
+@group("location", section=Section.JOBS, brief="S3 and shared folders", example="idunno location ls")
 def location() -> None:
     """Manage locations: the folders in S3, or on all nodes, that dataset jobs may use."""
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from idunno.features.network.api import NetworkGrant
 
 
-@group("network", section=Section.MODELS, brief="grant TCP ports", example="idunno network grant ada 5432,443")
+@group("network", section=Section.CLUSTER, brief="grant TCP ports", example="idunno network grant ada 5432,443")
 def network() -> None:
     """Decide with which ports a user may run `deploy --network`. Admins need no grant."""
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from idunno.features.schedules.api import ScheduleInfo
 
 
-@group("schedule", section=Section.MODELS, brief="recurring dataset jobs", example="idunno schedule ls")
+@group("schedule", section=Section.JOBS, brief="recurring dataset jobs", example="idunno schedule ls")
 def schedule() -> None:
     """Manage schedules: dataset jobs that the cluster starts at set times."""
 

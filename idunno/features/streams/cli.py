@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from idunno.features.streams.api import StreamInfo
 
 
-@group("stream", section=Section.MODELS, brief="models between topics", example="idunno stream ls")
+@group("stream", section=Section.JOBS, brief="models between topics", example="idunno stream ls")
 def stream() -> None:
     """Manage streams: models that run between two topics of Kafka or Redis."""
 

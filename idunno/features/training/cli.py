@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @command(
     "train",
-    section=Section.MODELS,
+    section=Section.JOBS,
     brief="train on a worker",
     example="idunno train iris --script train.py --requirements requirements.txt --data iris.csv",
 )
@@ -64,7 +64,7 @@ def train(name: str, more: tuple[str, ...], data: tuple[str, ...], no_wait: bool
     _say(work(body))
 
 
-@command("trainings", section=Section.MODELS, brief="list your trainings", example="idunno trainings")
+@command("trainings", section=Section.JOBS, brief="list your trainings", example="idunno trainings")
 @click.argument("training", type=TEXT, required=False)
 def trainings(training: str | None) -> None:
     """List your trainings. With the id TRAINING, follow that training's output until it ends."""

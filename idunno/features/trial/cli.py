@@ -27,7 +27,7 @@ POLL_S: Final = 0.05
 
 @command(
     "try",
-    section=Section.MODELS,
+    section=Section.EVERYDAY,
     brief="run a project once",
     example="""idunno try . '{"tenure": 5}' --route /predict""",
 )

@@ -68,7 +68,7 @@ def _parse(text: str) -> Condition:
 
 
 def _matches(name: str, pattern: str) -> bool:
-    """A pattern with a slash is a path below the input. Others match any file's or folder's name."""
+    """A pattern with a slash is a path below the input. Others match any name in the path."""
     pattern = pattern.removesuffix("/")
     if "/" not in pattern:
         return any(fnmatch.fnmatchcase(segment, pattern) for segment in name.split("/"))

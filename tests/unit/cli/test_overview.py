@@ -17,14 +17,13 @@ def test_every_command_declares_a_section_and_a_brief_that_fits() -> None:
         assert 0 < len(brief) <= CELL_WIDTH - NAME_WIDTH - 2, name
 
 
-def test_models_come_first(idunno: Terminal) -> None:
+def test_everyday_commands_come_first(idunno: Terminal) -> None:
     lines = idunno.ok("--help").out.splitlines()
     first = next(at for at, line in enumerate(lines) if line.endswith(":"))
-    assert lines[first] == "Models and jobs:"
-    assert lines[first + 1].split()[0] == "deploy"
+    assert {"up", "try", "deploy", "predict", "infer"} <= set(" ".join(lines[first + 1 : first + 5]).split())
 
 
-@pytest.mark.parametrize(("columns", "lines"), [(80, 53), (200, 53), (50, 94)])
+@pytest.mark.parametrize(("columns", "lines"), [(80, 55), (200, 55), (50, 96)])
 def test_the_overview_fits_a_terminal_and_cuts_nothing(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, columns: int, lines: int
 ) -> None:
