@@ -34,7 +34,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from bench.soak import chats, datasets, loads
+from bench.soak import chats, datasets, loads, web_apps
 from bench.soak.clients import Clients, Excused
 from bench.soak.hosts import CLIENT, OUTAGE_S, Host, enter_private_network, send, until
 from bench.soak.inputs import Inputs
@@ -126,8 +126,8 @@ class Soak:
             until(partial(self.clients.is_ready, host), f"{host.name} to be ready")
         self.journal.note("ready again", node=host.name, seconds=round(time.monotonic() - undone, 1))
 
-    def upgrade(self, hosts: list[Host]) -> None:
-        for host in hosts:
+    def upgrade(self) -> None:
+        for host in self.hosts:
             if host.program != self.release:
                 time.sleep(CALM_S)
                 self.inject("upgrade", host)
@@ -160,11 +160,11 @@ class Soak:
         self.begin(loads.Durable(world), loads.Jobs(world), loads.Dashboard(world))
         self.begin(loads.Tables(world), loads.Feedback(world), loads.Stream(world))
         self.begin(loads.Embeddings(world), loads.Batches(world), chats.Chat(world))
-        self.upgrade(self.hosts[:1])
-        self.begin(chats.Responses(world), chats.Messages(world))
-        self.upgrade(self.hosts[1:])
+        self.begin(chats.Responses(world), chats.Messages(world), chats.TokenCounts(world))
+        self.begin(loads.LimitedKey(world), datasets.Schedule(world))
+        self.upgrade()
         self.raise_version()
-        self.begin(chats.TokenCounts(world), loads.LimitedKey(world), loads.Placed(world), datasets.Schedule(world))
+        self.begin(loads.Placed(world), web_apps.WebApp(world), datasets.DeltaRuns(world))
         threading.Thread(target=self.sample, daemon=True).start()
         self.journal.note("all loads run")
         deadline = time.monotonic() + 60 * minutes

@@ -1,4 +1,4 @@
-"""A scheduled dataset job, whose input changes between its runs."""
+"""Dataset jobs whose inputs change between their runs."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import shutil
 import time
 
 import pandas as pd
+from deltalake import DeltaTable, write_deltalake
 
 from bench.soak.hosts import until
 from bench.soak.journal import expect
@@ -58,3 +59,25 @@ class Schedule(Load):
         rows, scores = (pd.read_parquet(folder).sort_values("id") for folder in (self.source, self.target))
         for column, wanted in (("id", rows["id"]), ("day", rows["day"]), ("output", 3 * rows["x"])):
             expect(scores[column].tolist(), wanted.tolist(), job=self.job, column=column)
+
+
+class DeltaRuns(Load):
+    """A Delta table gains and loses rows. Each run must publish its scores in one commit."""
+
+    pause_s = 15
+
+    def set_up(self) -> None:
+        lake = self.inputs.folder / "delta"
+        self.source, self.target = lake / "rows", lake / "scores"
+        self.target.mkdir(parents=True)
+        self.clients.command("location", "add", f"{lake.as_uri()}/", "--write", f"{self.target.as_uri()}/")
+
+    def step(self, turn: int) -> None:
+        new = range(turn * ROWS, (turn + 1) * ROWS)
+        write_deltalake(self.source, pd.DataFrame({"id": new, "x": new}), mode="append")
+        DeltaTable(self.source).delete(f"id < {turn * ROWS // 2}")
+        options = ["--keep", "id", "--format", "delta", "--output", f"{self.target.as_uri()}/"]
+        job = self.clients.command("infer", "slow", f"{self.source.as_uri()}/", *options, timeout_s=400)["job"]
+        rows, scores = (DeltaTable(table).to_pandas().sort_values("id") for table in (self.source, self.target))
+        expect(scores["output"].tolist(), (3 * rows["x"]).tolist(), job=job)
+        expect(DeltaTable(self.target).version(), turn, job=job)

@@ -94,7 +94,7 @@ class Inputs:
         self.vectors = vectors(TEXTS)
         files = ["*.json", "vocab.txt", "model.safetensors"]
         self.minilm = snapshot_download("sentence-transformers/all-MiniLM-L6-v2", allow_patterns=files)
-        packages = [f"scikit-learn=={sklearn.__version__}", "pandas", "tokenizers<0.24", ENGINE]
+        packages = [f"scikit-learn=={sklearn.__version__}", "pandas", "fastapi", "tokenizers<0.24", ENGINE]
         subprocess.run(
             [sys.executable, "-m", "pip", "download", "--quiet", "--dest", self.wheels, *packages], check=True
         )
