@@ -42,7 +42,7 @@ class WebApp(Load):
 
     def step(self, turn: int) -> None:
         if turn and not turn % REQUESTS_PER_VERSION:
-            self.deploy("--env", f"TURN={turn}", "--no-wait")
+            self.deploy("--env", f"TURN={turn}")
         row = random.randrange(len(self.inputs.rows))
         response = self.post(self.clients.healthy_host(), "/web/shop/predict", self.inputs.rows[row])
         self.expect_scores([row], [response.json()["probabilities"]])

@@ -47,7 +47,7 @@ def cluster(tmp_path_factory):
 @pytest.fixture(scope="module", autouse=True)
 def first_example(cluster):
     """The row of its HTTP request, and the response. The later examples need its model."""
-    training, commands, _ = blocks("Score a table")
+    training, commands = blocks("Deploy your project")[0], blocks("Score a table")[0]
     exec(training, {})
     Path("churn.requirements.txt").touch()  # the node's own packages, so that no index is asked
     return json.loads(re.search(r"-d '(.*)'", commands)[1]), json.loads(follow(cluster, commands)[-1])
