@@ -143,6 +143,7 @@ nav:
       - reference/input-formats.md
       - reference/jobs.md
       - reference/datasets.md
+      - reference/delta-lake.md
       - reference/errors.md
       - reference/problems.md
       - reference/metrics.md

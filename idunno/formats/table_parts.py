@@ -39,6 +39,9 @@ _LOGGED: Final = {
     "Iceberg": re.compile(r"(^|/)metadata/[^/]*\.metadata\.json"),
     "Spark streaming": re.compile(r"(^|/)_spark_metadata/"),
 }
+DELTA_ADVICE: Final = (
+    "give the table's own folder to a dataset job, and choose partitions with --where; see `idunno docs delta-lake`"
+)
 _LOG_FOLDERS: Final = ("_delta_log", ".hoodie", "_spark_metadata")
 _NO_PART: Final = re.compile(r"(.*[-_])?manifest|(?i:readme).*|.*\._COPYING_")
 """What Redshift, authors and an unfinished `hdfs dfs -put` leave beside parts."""
@@ -71,9 +74,9 @@ def check_no_log(url: str, names: Collection[str]) -> None:
     """Raises InvalidArgument."""
     for system, pattern in _LOGGED.items():
         if any(map(pattern.search, names)):
+            advice = DELTA_ADVICE if system == "Delta Lake" else "export it as plain Parquet"
             raise InvalidArgument(
-                f"{url} has files of a table of {system}, which may hold deleted or uncommitted rows: export it as "
-                "plain Parquet"
+                f"{url} has files of a table of {system}, which may hold deleted or uncommitted rows: {advice}"
             )
 
 

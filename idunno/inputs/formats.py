@@ -236,7 +236,7 @@ def _open_columnar(source: _Input) -> Reader:
     file = (
         source.file if source.path else io.BytesIO(decompression.read_all(source.file, "file", "store it uncompressed"))
     )
-    return Columnar(file, source.signature, source.want)
+    return (source.want.columnar or Columnar)(file, source.signature, source.want)
 
 
 def _open_text(source: _Input) -> Reader:

@@ -117,6 +117,16 @@ class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
     tail: int = 0  # the copy has the file's size, but only its magic and these last bytes
 
 
+class OpenLog(msgspec.Struct, frozen=True, tag="open-log"):
+    """Write the Snapshot of a Delta table to `out_path`. It needs no model."""
+
+    readers: list[Signature | None] = []  # of the models that read the table
+    options: bytes = b""
+    path: str = ""  # has files of the log, one after another
+    files: list[tuple[str, int]] = []  # their names and sizes
+    out_path: str = ""
+
+
 class Sample(msgspec.Struct, frozen=True, tag="sample"):
     """Find the types of a dataset, and the cost of its rows."""
 
@@ -183,6 +193,7 @@ Request: TypeAlias = (
     | Count
     | Run
     | Inspect
+    | OpenLog
     | Sample
     | Direct
     | Continue
@@ -236,6 +247,11 @@ class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
     ranges: list[tuple[int, int]] = []  # with a layout: the bytes of Parquet that the piece's rows need
 
 
+class LogOpened(msgspec.Struct, frozen=True, tag="log-opened"):
+    size: int = 0  # bytes written
+    sidecars: list[str] = []  # the request must be repeated with these files too
+
+
 class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
     types: Types
     row_ns: Annotated[int, msgspec.Meta(ge=1, le=1 << 50)]
@@ -284,7 +300,18 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
 
 
 Response: TypeAlias = (
-    Ready | Loaded | Surveyed | RowCount | TaskResult | Inspected | Sampled | Direction | Answered | Replayed | Refused
+    Ready
+    | Loaded
+    | Surveyed
+    | RowCount
+    | TaskResult
+    | Inspected
+    | LogOpened
+    | Sampled
+    | Direction
+    | Answered
+    | Replayed
+    | Refused
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

@@ -49,6 +49,7 @@ from idunno.ipc.control import (
     Inspect,
     Load,
     Loaded,
+    OpenLog,
     Prepare,
     Ready,
     Refused,
@@ -141,6 +142,10 @@ class ModelRunner:
                     from idunno.runner.datasets.inspection import inspect
 
                     return inspect(request)
+                case OpenLog():
+                    from idunno.runner.datasets.delta.log import open_log
+
+                    return open_log(request)
                 case Sample():
                     from idunno.runner.datasets.sampling import Sampler as DatasetSampler
 

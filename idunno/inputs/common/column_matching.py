@@ -11,6 +11,7 @@ from unicodedata import normalize
 from idunno.base.errors import InvalidArgument
 from idunno.formats.table_parts import Value
 from idunno.inputs.common.cells import is_number
+from idunno.inputs.common.rows import Reader
 from idunno.models.columns import by_position, listed
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import TEXT, TOKENS, Signature, row_size
@@ -44,6 +45,7 @@ class ColumnSpec:
     is_chosen: bool = False  # the caller has given the name, not the model
     is_untyped: bool = False  # the cells stay strings, and `text_mask` is a guess from the first rows
     constants: tuple[tuple[str, Value], ...] = ()  # more columns, unless the file has them: those of its folders
+    columnar: Callable[..., Reader] | None = None  # opens a Parquet file in place of Columnar
 
     @property
     def is_one_text(self) -> bool:

@@ -7,6 +7,7 @@ import io
 import json
 import mmap
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import accumulate, pairwise
@@ -52,12 +53,9 @@ class Columnar(Reader):
         file.seek(start)
         with self._input_errors():
             if magic.startswith(b"PAR1"):
-                self._parquet: Any = pyarrow.parquet.ParquetFile(file, buffer_size=BUFFER_BYTES, pre_buffer=False)
-                schema = self._parquet.schema_arrow
-                groups = range(self._parquet.metadata.num_row_groups)
-                sizes = [self._parquet.metadata.row_group(group).num_rows for group in groups]
+                schema, sizes = self._open_parquet()
             else:
-                self._parquet = None
+                self._parquet: Any = None
                 content = pyarrow.py_buffer(_map_file(file))
                 if magic.startswith(ARROW_STREAM):
                     schema, batches = _read_stream(pyarrow.ipc.open_stream(content))
@@ -96,6 +94,18 @@ class Columnar(Reader):
         self._samples: dict[int, Any] = dict.fromkeys(sample_indices(self.count()) if is_scanned else ())
         """A job's check reads these rows after the scan for types, and would decode all again."""
 
+    def _open_parquet(self) -> tuple[Any, list[int]]:
+        """The schema, and the rows of each group."""
+        import pyarrow.parquet
+
+        self._parquet = pyarrow.parquet.ParquetFile(self._file, buffer_size=BUFFER_BYTES, pre_buffer=False)
+        metadata = self._parquet.metadata
+        return self._parquet.schema_arrow, [metadata.row_group(at).num_rows for at in range(metadata.num_row_groups)]
+
+    def _stored_columns(self) -> list[str]:
+        """The file's own names of the columns that are read."""
+        return self._columns
+
     @contextmanager
     def _input_errors(self) -> Iterator[None]:
         """Report pyarrow's errors as errors in the file."""
@@ -130,10 +140,17 @@ class Columnar(Reader):
     def row_groups(self) -> Iterator[tuple[range, Iterator[Any]]]:
         """The rows of each group of a Parquet file, and the metadata of the column chunks that are
         read."""
-        names, metadata = set(self._columns), self._parquet.metadata
+        names, metadata = set(self._stored_columns()), self._parquet.metadata
         leaves = [at for at, path in enumerate(self._parquet.reader.column_paths) if path[0] in names]
         for number, rows in enumerate(pairwise(self._starts)):
             yield range(*rows), map(metadata.row_group(number).column, leaves)
+
+    def null_counts(self) -> Counter[str]:
+        """The missing values of each column, as far as the footer counts them."""
+        counts: Counter[str] = Counter()
+        for chunk in (chunk for _, group in self.row_groups() for chunk in group):
+            counts[chunk.path_in_schema] += (chunk.statistics and chunk.statistics.null_count) or 0
+        return counts
 
     def _batches(self, part: int) -> Iterator[Any]:
         """Those of this row group or record batch, and of all later ones."""

@@ -10,6 +10,7 @@ from idunno.formats import commit_markers, members, table_parts
 from idunno.formats.detection import kind_of_name
 from idunno.formats.table_parts import Value
 from idunno.jobs import urls
+from idunno.jobs.datasets.delta import DeltaInput
 from idunno.jobs.datasets.pieces import Kind
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.store import SPECIAL, Entry
@@ -31,10 +32,13 @@ class Inputs(NamedTuple):
     files: list[Entry]
     partitions: dict[str, dict[str, Value]]  # by relative folder
     note: str = ""
+    delta: DeltaInput | None = None
 
     @property
     def keys(self) -> dict[str, str]:
         """Of the partitions, each with the name of its type."""
+        if self.delta is not None:
+            return dict(self.delta.keys)
         cells = (cell for values in self.partitions.values() for cell in values.items())
         types = {key: getattr(value, "type", type(value).__name__) for key, value in cells if value is not None}
         return {key: types.get(key, "") for key in next(iter(self.partitions.values()))}

@@ -52,6 +52,8 @@ class Piece(msgspec.Struct, frozen=True):
     files: list[tuple[str, int]]  # names and sizes; -1: too large to be copied
     span: Span | None = None  # None: all rows
     partition: dict[str, Value] = {}  # the columns that its folders name
+    delta_schema: bytes = b""  # of the Delta table that has the file
+    deletion_vector: bytes = b""  # `span` counts only the rows that it leaves
 
 
 class Types(msgspec.Struct, frozen=True, omit_defaults=True):

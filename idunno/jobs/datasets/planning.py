@@ -172,6 +172,7 @@ class Planner:
         return len(files) if self._is_grouped else sum(map(self._manifest.cost.rows_of, files))
 
     def _splits(self, pending: Sequence[Part]) -> list[Split]:
+        table = self._inputs.delta
         last_of_file = {part.inputs[0].name: part for part in pending}
         return [
             Split(
@@ -183,6 +184,7 @@ class Planner:
                 files=len(part.inputs) if last_of_file[part.inputs[0].name] is part else 0,
                 rows=self._rows(part.inputs, part.span),
                 error=part.error,
+                delta_files={file.name: table.files[file.name] for file in part.inputs} if table else {},
             )
             for part in pending
         ]

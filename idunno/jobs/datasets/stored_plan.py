@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from idunno.formats.table_parts import Value
+from idunno.jobs.datasets.delta import DataFile
 from idunno.jobs.datasets.pieces import Kind, Span, Types
 from idunno.jobs.store import Entry
 
@@ -25,6 +26,7 @@ class Split(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     files: int  # that count as done with it
     rows: int  # expected
     error: str = ""  # with which it fails, because its file could not be divided
+    delta_files: dict[str, DataFile] = {}  # by the name of the input
 
 
 class StoredPlan(msgspec.Struct, frozen=True):
@@ -36,6 +38,7 @@ class StoredPlan(msgspec.Struct, frozen=True):
     row_s: float
     pages: list[tuple[int, bytes]]  # each with the number of its first split
     checked_part: str = ""  # the one whose Scoring `is_checked`
+    delta_schema: bytes = b""  # as in Piece
 
     def split(self, number: int) -> Split:
         first, page = self.pages[bisect_right(self.pages, number, key=lambda page: page[0]) - 1]

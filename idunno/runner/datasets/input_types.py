@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Container, Sequence
 from typing import Any, Final
 
@@ -74,14 +73,6 @@ def pandas_types(schema: Any) -> dict[str, str]:
     return {column["name"]: column["numpy_type"] for column in (schema.pandas_metadata or {}).get("columns", ())}
 
 
-def null_counts(table: Columnar) -> Counter[str]:
-    """As far as the footer has them."""
-    counts: Counter[str] = Counter()
-    for chunk in (chunk for _, group in table.row_groups() for chunk in group):
-        counts[chunk.path_in_schema] += (chunk.statistics and chunk.statistics.null_count) or 0
-    return counts
-
-
 def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Container[str]) -> None:
     """Make it read with these types. `given`: the names in `--schema`. Raises InvalidArgument if
     its rows do not fit."""
@@ -150,5 +141,5 @@ def hold_parquet(reader: SplitReader, stored: Any, given: Container[str]) -> Non
         return
     for field in source.schemas()[0]:  # the signature has the exact types
         is_other = field.name not in given and common_type(field.type, fixed.get(field.name, field.type)) is None
-        if is_other and null_counts(source)[field.name] < source.count():
+        if is_other and source.null_counts()[field.name] < source.count():
             raise misfit(field.name, field.type, fixed[field.name])

@@ -19,6 +19,7 @@ from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.jobs.datasets.pieces import GROUPED, Scoring
 from idunno.models.results import Block
+from idunno.runner.datasets.delta.vectors import deleted_rows
 from idunno.runner.datasets.input_types import as_fixed, schema_of
 from idunno.runner.datasets.reading import check_columns
 from idunno.runner.encoders.blocks import output_columns
@@ -65,6 +66,8 @@ class PartEncoder:
         )
         schema = self._builder.schema
         self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(schema))))
+        deleted = deleted_rows(scoring.piece.deletion_vector)
+        self._gaps = deleted - np.arange(len(deleted))  # how many rows are left before each deleted one
         self._tables: list[pa.Table] = []
         self._sink = io.BytesIO()
         self._writer: Any = None
@@ -111,7 +114,8 @@ class PartEncoder:
         if not isinstance(ids, range):
             return [arrow_arrays.of_strings(list(map(str, ids))), arrow_arrays.of_numbers(np.zeros(len(ids), np.int64))]
         name = arrow_arrays.of_strings([self._scoring.piece.files[0][0]])[0]
-        return [pa.repeat(name, len(ids)), arrow_arrays.of_numbers(np.arange(ids.start, ids.stop))]
+        rows = np.arange(ids.start, ids.stop)
+        return [pa.repeat(name, len(ids)), arrow_arrays.of_numbers(rows + self._gaps.searchsorted(rows, "right"))]
 
     def _kept_columns(self, kept: pa.Table) -> list[pa.ChunkedArray]:
         """The kept columns, with the dataset's order and types. Raises InvalidArgument."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import accumulate
 
 from idunno.base.errors import InvalidArgument
@@ -25,6 +26,7 @@ from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.plans import Plan
 from idunno.models.signature import Column, Signature, takes_raw
+from idunno.runner.datasets.delta.files import DeltaFile
 
 
 class FileGroup(Reader):
@@ -70,6 +72,8 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
         if takes_all or fold_name(key) in named
     )
     want = replace(want, names=names or want.names, constants=constants)
+    if piece.delta_schema:
+        want = replace(want, columnar=partial(DeltaFile, piece))
     opened = open_by_content(path, piece.kind, signature, want, Plan())
     base = base_of(opened)
     if not isinstance(base, Columnar | RecordFile | JsonDocument):

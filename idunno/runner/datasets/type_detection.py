@@ -21,7 +21,7 @@ from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.schemas import Evidence
 from idunno.jobs.datasets.pieces import Types
 from idunno.models.signature import TEXT, Column
-from idunno.runner.datasets.input_types import arrow_type, has_optional_columns, hold_parquet, null_counts
+from idunno.runner.datasets.input_types import arrow_type, has_optional_columns, hold_parquet
 from idunno.runner.datasets.reading import SplitReader
 
 CATEGORIES_MAX: Final = 1_000
@@ -30,7 +30,7 @@ CATEGORIES_MAX: Final = 1_000
 
 def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple[Types, list[str]]:
     """The types, and notes for the user. `given`: by `--schema`."""
-    footers = {base: null_counts(base) for reader in readers if isinstance(base := base_of(reader), Columnar)}
+    footers = {base: base.null_counts() for reader in readers if isinstance(base := base_of(reader), Columnar)}
     stored = _unified([_without_empty(footer.schemas()[0], footer, nulls) for footer, nulls in footers.items()], given)
     kept = [footer.schemas()[1] for footer in footers]
     by_file: dict[SplitReader, dict[Any, Any]] = {}

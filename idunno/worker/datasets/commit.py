@@ -13,6 +13,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import CommitDatas
 from idunno.coordinator.state_machine.schema.names import manifest_file
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
+from idunno.jobs.datasets.delta import has_log
 from idunno.jobs.datasets.inputs import select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.spec import DatasetReport
@@ -54,6 +55,8 @@ async def check_gone(run: Run, names: Set[str]) -> None:
     if not names:
         return
     listing = await list_input(run.store, run.spec.input, run.scratch)
+    if has_log(listing.files):  # a snapshot, unlike a listing, is never incomplete
+        return
     inputs = await run.runs.offload(lambda: select_inputs(listing, run.signature, run.selection))
     if (back := next((file.name for file in inputs.files if file.name in names), None)) is not None:
         raise InvalidArgument(f"{back} was missing from the input, and is back: nothing was deleted; run again")

@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import manifest as manifests
+from idunno.jobs.datasets.delta import has_log
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import GROUPED, Layout
@@ -28,6 +29,7 @@ from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
+from idunno.worker.datasets.delta import delta_inputs
 from idunno.worker.datasets.run import Run, WarmUp
 from idunno.worker.datasets.sample import RunSample, sample
 from idunno.worker.datasets.source import SMALL_BYTES, Source, list_input
@@ -43,15 +45,23 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     """Decide what the run scores and deletes, and store that unless it is a dry run."""
     spec, offload = run.spec, run.runs.offload
     listing, output = await list_input(run.store, spec.input, run.scratch), await run.output.files()
-    inputs = await offload(lambda: select_inputs(listing, run.signature, run.selection))
+    if has_log(listing.files):
+        inputs = await delta_inputs(run, listing)
+    else:
+        inputs = await offload(lambda: select_inputs(listing, run.signature, run.selection))
     if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument("each file of this input is one row, which has no columns: leave out --keep and --column")
-    source, last = run.source(inputs.folder, inputs.kind), await _last_manifest(run, output)
+    source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await _last_manifest(run, output)
     model = _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
+    if inputs.delta is not None:
+        options["delta_columns"] = inputs.delta.columns
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
+    elif last is not None and not inputs.files:  # a Delta table has lost all its rows
+        types, cost, note = last.types, last.cost, ""
+        is_fixed = False
     else:
         sampled, cost = await _sample(run, source, inputs, last, run_sample)
         types, note = sampled.types, sampled.note
@@ -131,6 +141,8 @@ async def _sample(
     run: Run, source: Source, inputs: Inputs, last: Manifest | None, run_sample: RunSample
 ) -> tuple[Sampled, RowCost]:
     """Sample the input while workers start. The others do so once some of it was copied."""
+    if not inputs.files:
+        raise InvalidArgument(f"{inputs.note}, and a first run needs some to find the types of its results")
     failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
     files, guess = len(inputs.files), min(GUESSED_WORKERS, len(_workers(run)))
     # Only a large split can complete the check, and too late to spare another model's results.
@@ -201,6 +213,8 @@ async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None
     await run.output.write(MANIFEST, content, replaces)
     pages = await offload(lambda: pages_of(plan.splits))
     stored = StoredPlan(inputs.folder, inputs.kind, manifest.types, manifest.cost.seconds, pages, checked_part)
+    if inputs.delta is not None:
+        stored = replace(stored, delta_schema=inputs.delta.schema)
     await stored_files.write(files, splits_file(manifest.job, manifest.plan), msgspec.msgpack.encode(stored))
     await stored_files.write(
         files, manifest_file(manifest.job, manifest.plan), await offload(lambda: zlib.compress(content, 1))

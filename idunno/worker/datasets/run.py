@@ -15,6 +15,7 @@ from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import splits_file
 from idunno.coordinator.state_machine.schema.records import JobRecord
+from idunno.jobs.datasets.delta import DeltaInput
 from idunno.jobs.datasets.manifest import Outcomes
 from idunno.jobs.datasets.pieces import Kind, options_of
 from idunno.jobs.datasets.selection import Selection
@@ -123,7 +124,7 @@ class Run:
         readers: Sequence[Signature | None],
     ) -> None:
         """`readers`: the signatures of the models that read the input. Raises JobFailed."""
-        self.signature, *self._others = readers
+        self.signature, *self._others = self.readers = list(readers)
         assert record.dataset is not None
         if record.dataset.cluster != runs.coordinator.machine.roster.cluster:
             raise JobFailed(
@@ -145,7 +146,15 @@ class Run:
         plan = await self.runs.plan(self.lease.job, self.dataset.plan)
         return plan, plan.split(self.lease.task)
 
-    def source(self, folder: str, kind: Kind) -> Source:
+    def source(self, folder: str, kind: Kind, delta: DeltaInput | None) -> Source:
         return Source(
-            self.store, folder, kind, self.signature, self.options, self.scratch, self.runs.inspectors, self._others
+            self.store,
+            folder,
+            kind,
+            self.signature,
+            self.options,
+            self.scratch,
+            self.runs.inspectors,
+            self._others,
+            delta,
         )

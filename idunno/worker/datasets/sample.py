@@ -163,5 +163,6 @@ class _Copies:
 
     async def add(self, files: Sequence[Entry], piece: Piece) -> None:
         path = await self._stack.enter_async_context(self._source.scratch.file())
+        piece = await self._source.with_vector(piece)
         await self._source.copy(files, piece, path)
         self.pieces.append((self._source.scratch.disk.local_path(path), piece))

@@ -15,9 +15,10 @@ from idunno.formats.detection import HEAD_BYTES
 from idunno.formats.table_parts import Value
 from idunno.ipc.control import Inspect, Inspected
 from idunno.jobs import urls
+from idunno.jobs.datasets.delta import DeltaInput, StoredFile
 from idunno.jobs.datasets.inputs import Listing, media_of
 from idunno.jobs.datasets.pieces import GROUPED, Kind, Layout, Piece, Span, TextRange
-from idunno.jobs.store import Copy, Entry, Store
+from idunno.jobs.store import ABSENT, Copy, Entry, Store
 from idunno.models.signature import Signature
 from idunno.worker.datasets.inspector import Inspector
 from idunno.worker.storage.scratch import Scratch
@@ -30,6 +31,8 @@ SAMPLE_BYTES: Final = 1024**2
 WINDOW_BYTES: Final = 64 * 1024**2
 """So much of a text file is scanned at a time."""
 COPY_BYTES_MAX: Final = 4 * 1024**3
+VECTOR_BYTES_MAX: Final = 7 * 1024**2
+"""The deletion vectors of a sample's files must fit into one request."""
 
 
 class Inspectors(NamedTuple):
@@ -92,11 +95,25 @@ class Source(NamedTuple):
     scratch: Scratch
     inspectors: Inspectors
     others: Sequence[Signature | None] = ()  # of further models that read the same copy
+    delta: DeltaInput | None = None
 
     def piece(self, files: Sequence[Entry], partition: dict[str, Value], span: Span | None = None) -> Piece:
         most = media_of(self.signature).bytes_max if self.kind in GROUPED else None
         sizes = [(file.name, -1 if most and file.size > most else file.size) for file in files]
-        return Piece(self.kind, sizes, span, partition)
+        return Piece(self.kind, sizes, span, partition, delta_schema=self.delta.schema if self.delta else b"")
+
+    async def with_vector(self, piece: Piece) -> Piece:
+        """The piece with the deletion vector of its file, which `copy` and all readers need."""
+        if self.delta is None or (file := self.delta.files[piece.files[0][0]]).vector is None:
+            return piece
+        vector = file.vector
+        if vector.end - vector.start + len(vector.inline) > VECTOR_BYTES_MAX:
+            raise InvalidArgument(f"its deletion vector has more than {VECTOR_BYTES_MAX >> 20} MiB: run OPTIMIZE")
+        if file.vector_file is None:
+            return replace(piece, deletion_vector=vector.inline)
+        async with self.scratch.file() as path:
+            await self._fetch_stored(file.vector_file, [(vector.start, vector.end, 0)], path)
+            return replace(piece, deletion_vector=await self.scratch.disk.read_all(path, bytes_max=VECTOR_BYTES_MAX))
 
     async def copy(self, files: Sequence[Entry], piece: Piece, path: str) -> None:
         """Make `path` hold the piece."""
@@ -118,6 +135,7 @@ class Source(NamedTuple):
 
     async def layout(self, file: Entry, piece: Piece, *, is_sample: bool = False) -> Layout:
         """`is_sample`: of a text file, the beginning is enough."""
+        piece = await self.with_vector(piece)
         async with self.scratch.file() as path:
             if (footer := await self._footer(file, piece, path)) is not None and footer.layout is not None:
                 return footer.layout
@@ -164,7 +182,16 @@ class Source(NamedTuple):
         )
 
     async def _fetch_ranges(self, file: Entry, ranges: Sequence[tuple[int, int]], path: str) -> None:
-        await self._fetch([Copy(file, start, end, start) for start, end in ranges if start != end], path)
+        stored = self.delta.files[file.name].stored if self.delta else StoredFile(self.folder, file)
+        await self._fetch_stored(stored, [(start, end, start) for start, end in ranges if start != end], path)
+
+    async def _fetch_stored(self, file: StoredFile, ranges: Sequence[tuple[int, int, int]], path: str) -> None:
+        if self.delta and file.entry.version == ABSENT:
+            raise InvalidArgument(
+                f"the table's log names {file.folder}{file.entry.name}, which does not exist: restore it, or run "
+                "FSCK REPAIR TABLE"
+            )
+        await self._replace(folder=file.folder)._fetch([Copy(file.entry, *one) for one in ranges], path)
 
     async def _fetch(self, copies: Sequence[Copy], path: str) -> None:
         if sum(copy.end - copy.start for copy in copies) > COPY_BYTES_MAX:

@@ -41,6 +41,8 @@ from idunno.ipc.control import (
     Inspected,
     Load,
     Loaded,
+    LogOpened,
+    OpenLog,
     Prepare,
     Ready,
     Refused,
@@ -274,14 +276,20 @@ class ChildRunner:
     async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
         own = replace(request, out_path=self._files.output, threads=self.task_threads)
         result = await self._call(await self._shared(own), TaskResult, "finish a task", timeout_s)
-        if len(result.content) < result.size and not await self._files.take_output(request.out_path, result.size):
-            await self._fail_protocol(f"it reported an output of {result.size} bytes, but did not write it")
+        if len(result.content) < result.size:
+            await self._take_output(request.out_path, result.size)
         if result.signature is not None:
             self._publish(result.signature)
         return result
 
     async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected:
         return await self._call(await self._shared(request), Inspected, "read a file's layout", timeout_s)
+
+    async def open_log(self, request: OpenLog, out_path: str, *, timeout_s: float) -> LogOpened:
+        own = await self._shared(replace(request, out_path=self._files.output))
+        opened = await self._call(own, LogOpened, "read a Delta table's log", timeout_s)
+        await self._take_output(out_path, opened.size)
+        return opened
 
     async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled:
         if isinstance(request, FixOutputs):
@@ -299,8 +307,7 @@ class ChildRunner:
         elif self.alive and request.path:
             request = Continue(await self._files.share_input(request.path))
         direction = await self._call(request, Direction, "combine the outputs of a stage", timeout_s)
-        if direction.size and not await self._files.take_output(out_path, direction.size):
-            await self._fail_protocol(f"it reported an output of {direction.size} bytes, but did not write it")
+        await self._take_output(out_path, direction.size)
         return direction
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
@@ -317,9 +324,13 @@ class ChildRunner:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    async def _shared(self, request: Survey | Count | Run | Inspect) -> Request:
+    async def _shared(self, request: Survey | Count | Run | Inspect | OpenLog) -> Request:
         """The request, with the path at which the sandbox can read its input."""
         return replace(request, path=await self._files.share_input(request.path)) if self.alive else request
+
+    async def _take_output(self, path: str, size: int) -> None:
+        if size and not await self._files.take_output(path, size):
+            await self._fail_protocol(f"it reported an output of {size} bytes, but did not write it")
 
     def _begin_log(self, version: int, folder: str) -> None:
         """Paths are shortened to those that the model's owner knows."""

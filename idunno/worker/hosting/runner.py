@@ -18,6 +18,8 @@ from idunno.ipc.control import (
     Inspected,
     Load,
     Loaded,
+    LogOpened,
+    OpenLog,
     Replayed,
     RowCount,
     Run,
@@ -108,6 +110,8 @@ class Runner(Protocol):
         ...
 
     async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected: ...
+
+    async def open_log(self, request: OpenLog, out_path: str, *, timeout_s: float) -> LogOpened: ...
 
     async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled: ...
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument, RowsInteract
 from idunno.ipc.control import EDGE_BYTES, RowCount
+from idunno.jobs.datasets.delta import DeltaInput
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring
 from idunno.models import plans
 from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, PLAN_DONE, DatasetTaskDone
@@ -91,8 +92,9 @@ class DatasetInput:
         plan, split = await run.split()
         if split.error:
             raise InvalidArgument(split.error)
-        source = run.source(plan.folder, plan.kind)
-        piece = source.piece(split.inputs, split.partition, split.span)
+        table = DeltaInput(plan.delta_schema, split.delta_files) if plan.delta_schema else None
+        source = run.source(plan.folder, plan.kind, table)
+        piece = await source.with_vector(source.piece(split.inputs, split.partition, split.span))
         scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version, split.part == plan.checked_part)
         async with run.scratch.file() as path:
             await source.copy(split.inputs, piece, path)

@@ -29,6 +29,8 @@ from idunno.ipc.control import (
     Inspected,
     Load,
     Loaded,
+    LogOpened,
+    OpenLog,
     RowCount,
     Run,
     Sample,
@@ -109,6 +111,9 @@ class SimRunner:
         await self._take(0.01, timeout_s)
         sizes = [len(line) + 1 for line in await self._lines(request.path)]
         return Inspected(Layout([1] * len(sizes), sizes, TextRange(0, 0, sum(sizes), 0)))
+
+    async def open_log(self, request: OpenLog, out_path: str, *, timeout_s: float) -> LogOpened:
+        raise AssertionError("these datasets are no Delta tables")
 
     async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled:
         await self._take(0.05, timeout_s)

@@ -1,0 +1,124 @@
+"""Reads a Parquet file of a Delta table as the table's log describes it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from typing import IO, Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.ipc
+import pyarrow.parquet
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.column_matching import ColumnSpec
+from idunno.inputs.tables.columnar import Columnar
+from idunno.inputs.tables.constants import scalar_of
+from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
+from idunno.jobs.datasets.pieces import Piece
+from idunno.models.signature import Signature
+from idunno.runner.datasets.delta.vectors import deleted_rows
+
+MAPPING: Final = b"mapping"
+"""In the metadata of a snapshot's schema: the mode of its column mapping."""
+_FIELD_ID: Final = b"PARQUET:field_id"
+
+
+class DeltaFile(Columnar):
+    """A file with the table's column names and types, and without its deleted rows."""
+
+    def __init__(self, piece: Piece, file: IO[bytes], signature: Signature, want: ColumnSpec) -> None:
+        table = pa.ipc.read_schema(pa.py_buffer(piece.delta_schema))
+        self._mapping, self._keys = table.metadata[MAPPING], dict(want.constants)
+        self._fields = {one.name: one for one in table if one.name in self._keys or one.name not in piece.partition}
+        self._deleted = deleted_rows(piece.deletion_vector)
+        super().__init__(file, signature, want)
+
+    def _open_parquet(self) -> tuple[Any, list[int]]:
+        self._parquet = pa.parquet.ParquetFile(
+            self._file, buffer_size=BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
+        )
+        metadata = self._parquet.metadata
+        fields = [field for name, field in self._fields.items() if name not in self._keys]
+        self._sources = self._stored_names(fields, self._parquet.schema_arrow)
+        self._firsts = [0, *accumulate(metadata.row_group(at).num_rows for at in range(metadata.num_row_groups))]
+        sizes = np.diff(self._firsts - np.searchsorted(self._deleted, self._firsts))
+        return pa.schema({name: _plain(field.type) for name, field in self._fields.items()}), sizes.tolist()
+
+    def _stored_names(self, fields: Iterable[Any], stored: Iterable[Any]) -> dict[str, str]:
+        """The file's name for each of the fields that it has."""
+        if self._mapping == b"id":
+            names = {(one.metadata or {}).get(_FIELD_ID): one.name for one in stored}
+            if not any(names):
+                raise InvalidArgument("the table maps its columns by id, but this file has no ids: write it again")
+        else:
+            names = {one.name.lower(): one.name for one in stored}
+        return {one.name: names[key] for one in fields if (key := source_of(one, self._mapping)) in names}
+
+    def _stored_columns(self) -> list[str]:
+        return [self._sources[name] for name in self._columns if name in self._sources]
+
+    def null_counts(self) -> Counter[str]:
+        stored, counts = super().null_counts(), Counter[str]()
+        for name in self._columns:
+            if name in self._sources and (nulls := stored[self._sources[name]]) < self._firsts[-1]:
+                counts[name] = min(nulls, self.count() - 1)  # they may be in deleted rows
+            elif self._keys.get(name) is None:
+                counts[name] = self.count()
+        return counts
+
+    def _batches(self, part: int) -> Iterator[Any]:
+        first = self._firsts[part]
+        for number in range(part, len(self._firsts) - 1):
+            if self._starts[number] == self._starts[number + 1]:  # all deleted, so it was not fetched
+                first = self._firsts[number + 1]
+                continue
+            for stored in batches_of_group(self._parquet, number, self._stored_columns()):
+                batch = pa.record_batch([self._column(stored, name) for name in self._columns], names=self._columns)
+                start, end = np.searchsorted(self._deleted, (first, first + len(stored)))
+                if start < end:
+                    batch = batch.take(np.delete(np.arange(len(stored)), self._deleted[start:end] - first))
+                first += len(stored)
+                yield batch
+
+    def _column(self, stored: Any, name: str) -> Any:
+        kind = self._fields[name].type
+        if name in self._sources:
+            return self._conform(stored[self._sources[name]], kind)
+        value = self._keys.get(name)
+        return pa.nulls(len(stored), _plain(kind)) if value is None else pa.repeat(scalar_of(value), len(stored))
+
+    def _conform(self, array: Any, kind: Any) -> Any:
+        """The array with the table's type, whose nested fields may be mapped or added too."""
+        if pa.types.is_struct(kind) and pa.types.is_struct(array.type):
+            names = self._stored_names(kind, array.type)
+            children = [array.field(names[one.name]) if one.name in names else pa.nulls(len(array)) for one in kind]
+            children = [self._conform(child, one.type) for child, one in zip(children, kind, strict=True)]
+            return pa.StructArray.from_arrays(children, [one.name for one in kind], mask=array.is_null())
+        if pa.types.is_map(kind) and pa.types.is_map(array.type):
+            keys, items = self._conform(array.keys, kind.key_type), self._conform(array.items, kind.item_type)
+            return pa.MapArray.from_arrays(array.offsets, keys, items, mask=array.is_null())
+        if pa.types.is_list(kind) and pa.types.is_nested(kind.value_type) and hasattr(array, "offsets"):
+            values = self._conform(array.values, kind.value_type)
+            return pa.ListArray.from_arrays(array.offsets, values, mask=array.is_null())
+        return array if array.type == (plain := _plain(kind)) else array.cast(plain)
+
+
+def source_of(field: Any, mapping: bytes) -> Any:
+    """What identifies a field in the data files: its id, or a name in lower case."""
+    metadata = field.metadata or {}
+    if mapping == b"id":
+        return metadata.get(b"delta.columnMapping.id")
+    physical = metadata.get(b"delta.columnMapping.physicalName") if mapping == b"name" else None
+    return (physical.decode() if physical else field.name).lower()
+
+
+def _plain(kind: Any) -> Any:
+    """The type without the metadata and constraints of its nested fields."""
+    if pa.types.is_struct(kind):
+        return pa.struct({field.name: _plain(field.type) for field in kind})
+    if pa.types.is_map(kind):
+        return pa.map_(_plain(kind.key_type), _plain(kind.item_type))
+    return pa.list_(_plain(kind.value_type)) if pa.types.is_list(kind) else kind

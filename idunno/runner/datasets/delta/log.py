@@ -1,0 +1,128 @@
+"""Opens a local copy of a Delta table's log with `deltalake`, which gets no URL or secret."""
+
+from __future__ import annotations
+
+import json
+import re
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
+
+import msgspec
+import pyarrow as pa
+import pyarrow.parquet
+
+from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.inputs.common.column_matching import column_spec, fold_name
+from idunno.inputs.common.values import as_read
+from idunno.ipc.control import LogOpened, OpenLog
+from idunno.jobs.datasets.delta import LOG_FILE, SIDECARS, LiveFile, Snapshot, short_hash
+from idunno.models import options
+from idunno.models.columns import listed
+from idunno.models.signature import takes_frame, takes_raw
+from idunno.runner.datasets.delta.files import MAPPING, source_of
+from idunno.runner.datasets.delta.vectors import vector_of
+
+READER_FEATURES: Final = frozenset(
+    {"columnMapping", "deletionVectors", "timestampNtz", "typeWidening", "v2Checkpoint", "vacuumProtocolCheck"}
+)
+LAGGING_FEATURES: Final = frozenset({"coordinatedCommits", "managedCommit"})
+"""They bind only writers, but the log in the table's folder may lack the newest commits."""
+_KEY_TYPES: Final = {"float": "float32", "date32[day]": "date32"}
+
+
+def open_log(request: OpenLog) -> LogOpened:
+    """Raises InvalidArgument, and Unavailable without the library, which another node may have."""
+    try:
+        from deltalake import DeltaTable
+        from deltalake.exceptions import DeltaError
+    except ImportError:
+        raise Unavailable("Delta Lake needs an extra: run `pip install 'idunno[delta]'` on every node") from None
+    with tempfile.TemporaryDirectory() as folder, open(request.path, "rb") as copy:
+        root = Path(folder)
+        (root / SIDECARS).mkdir(parents=True)
+        for name, size in request.files:
+            (root / name).write_bytes(copy.read(size))
+        try:
+            if missing := [name for name in _sidecars(root, request) if not (root / name).exists()]:
+                return LogOpened(sidecars=missing)
+            table = DeltaTable(root)
+            _check_features(table.protocol())
+            result = _snapshot(table, request)
+        except InvalidArgument:
+            raise
+        except (DeltaError, pa.ArrowException, ValueError, LookupError, TypeError) as error:
+            raise InvalidArgument(f"its log cannot be read: {str(error).replace(folder, '')}") from error
+    return LogOpened(Path(request.out_path).write_bytes(msgspec.msgpack.encode(result)))
+
+
+def _sidecars(root: Path, request: OpenLog) -> Iterator[str]:
+    """The further files of the checkpoint. The library would follow their paths anywhere."""
+    for name, _ in request.files:
+        if not (match := LOG_FILE.fullmatch(name)) or not match["checkpoint"]:
+            continue
+        if name.endswith(".json"):
+            actions = [json.loads(line) for line in (root / name).read_bytes().splitlines() if line.strip()]
+        else:
+            actions = pa.parquet.ParquetFile(root / name).read(["sidecar"], use_threads=False).drop_null().to_pylist()
+        for path in (action["sidecar"]["path"] for action in actions if "sidecar" in action):
+            if not re.fullmatch(r"[\w.-]+\.parquet", path):
+                raise InvalidArgument(f"its checkpoint names a file outside {SIDECARS}: write a new checkpoint")
+            yield SIDECARS + path
+
+
+def _check_features(protocol: Any) -> None:
+    unknown = [one for one in protocol.reader_features or () if one.removesuffix("-preview") not in READER_FEATURES]
+    unknown += [one for one in protocol.writer_features or () if one.removesuffix("-preview") in LAGGING_FEATURES]
+    if protocol.min_reader_version > 3:
+        unknown.append(f"reader version {protocol.min_reader_version}")
+    if unknown:
+        raise InvalidArgument(
+            f"it has table features that idunno does not read, {listed(sorted(unknown))}: score a copy without them"
+        )
+
+
+def _snapshot(table: Any, request: OpenLog) -> Snapshot:
+    metadata, protocol = table.metadata(), table.protocol()
+    may_map = protocol.min_reader_version == 2 or "columnMapping" in (protocol.reader_features or ())
+    mapping = metadata.configuration.get("delta.columnMapping.mode", "").lower().encode() if may_map else b""
+    schema = pa.schema(table.schema().to_arrow()).with_metadata({MAPPING: mapping})
+    keys = {key: str(schema.field(key).type) for key in metadata.partition_columns}
+    return Snapshot(
+        live_files(table),
+        {key: _KEY_TYPES.get(kind, kind) for key, kind in keys.items()},
+        schema.serialize().to_pybytes(),
+        short_hash([_identity(field, mapping) for field in _read_fields(schema, request)]),
+    )
+
+
+def live_files(table: Any) -> list[LiveFile]:
+    actions = pa.table(table.get_add_actions())
+    if not len(actions):
+        return []
+    keys = [actions["partition"].combine_chunks().field(key) for key in table.metadata().partition_columns]
+    texts = [key.cast(pa.string()).to_pylist() for key in keys]
+    vectors = actions["deletion_vector"] if "deletion_vector" in actions.column_names else pa.nulls(len(actions))
+    rows = zip(actions["path"].to_pylist(), actions["size_bytes"].to_pylist(), vectors.to_pylist(), *texts, strict=True)
+    return [LiveFile(unquote(path), size, values, vector and vector_of(vector)) for path, size, vector, *values in rows]
+
+
+def _read_fields(schema: Any, request: OpenLog) -> list[Any]:
+    """The columns that can affect the results: all, unless the models and `--keep` name theirs."""
+    chosen, present = options.decode(request.options), set(map(fold_name, schema.names))
+    names = set(map(fold_name, chosen.keep))
+    for signature in (as_read(one) for one in request.readers if one is not None):
+        own = set(map(fold_name, column_spec(signature, chosen).names))
+        takes_all = takes_raw(signature) and not (takes_frame(signature) or chosen.column)
+        if chosen.keep_all or takes_all or not own or not own <= present:
+            return list(schema)
+        names |= own
+    return [field for field in schema if fold_name(field.name) in names]
+
+
+def _identity(field: Any, mapping: bytes) -> list[object]:
+    """All about a column that a commit can change without a new file, except for comments."""
+    children = [_identity(field.type.field(at), mapping) for at in range(field.type.num_fields)]
+    return [field.name, source_of(field, mapping), children or str(field.type)]
