@@ -1,5 +1,5 @@
 # Names that receive the requests for another name on the routes of other systems
-# (docs/internals/decisions/0022-aliases-have-one-owner.md).
+# (docs/internals/decisions/0063-ownership.md).
 #
 # Rule 1: every such mapping is listed here. The leader then keeps both names with one owner
 #         (coordinator/state_machine/alias_owners.py), and the protocol calls `Models.check_alias`.

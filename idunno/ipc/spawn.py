@@ -28,7 +28,7 @@ VARIABLES: Final = {
     "OPENBLAS_NUM_THREADS": "1",
     "OMP_NUM_THREADS": "1",
     # A thread that spins for one that has lost its core keeps that one waiting. GNU's OpenMP still
-    # spins for microseconds (docs/internals/decisions/0047-threads-spin-briefly.md).
+    # spins for microseconds (docs/internals/decisions/0047-threads.md).
     "OMP_WAIT_POLICY": "passive",
     "GOMP_SPINCOUNT": "1000",
     # Without this, onnxruntime makes an identifier of this machine when it is imported, and reports

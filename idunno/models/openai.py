@@ -1,5 +1,5 @@
 # The interface by which a model answers requests of the OpenAI API
-# (docs/internals/decisions/0030-models-answer-the-openai-api.md).
+# (docs/internals/decisions/0030-model-apis.md).
 #
 # Rule 1: a handler is a generator, and each step of it is short. Between two steps, the process
 #         serves other requests. Closing the generator cancels the request.

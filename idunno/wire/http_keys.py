@@ -1,5 +1,5 @@
 # The format of HTTP API keys: "idunno_http_" and 52 characters. They go into a header, so those are
-# only a-z and 2-7. And the rights of a limited key (decision 64).
+# only a-z and 2-7. And the rights of a limited key (decision 14).
 #
 # Rule 1: the cluster stores only the hash of the whole text. The text has 256 random bits, so a
 #         plain SHA-256 is enough, and a look-up by it needs no comparison in constant time.

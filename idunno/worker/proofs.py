@@ -1,4 +1,4 @@
-# Finds out which versions this node can set up (docs/internals/decisions/0085).
+# Finds out which versions this node can set up (decision 84).
 #
 # Rule 1: After a start, the node proves each version that it could be given, one at a time.
 # Rule 2: A failed version is retried even if the scheduler has enough workers without this one.

@@ -1,5 +1,5 @@
 # Backups with file contents, under a prefix of a bucket or in a folder
-# (docs/internals/decisions/0036-backups-only-add.md):
+# (docs/internals/decisions/0036-backups.md):
 #
 #   blocks/ab/HASH
 #   snapshots/TIME-CLUSTER-INDEX-RANDOM.backup

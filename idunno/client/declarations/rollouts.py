@@ -1,4 +1,4 @@
-"""Whether `apply` deploys a model that it follows (decision 67)."""
+"""Whether `apply` deploys a model that it follows (decision 27)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # What jobs need from a connector: a URL as their input, and as the target of their results
-# (docs/internals/decisions/0034-connectors-run-where-their-secrets-are.md).
+# (docs/internals/decisions/0034-connectors.md).
 #
 # Rule 1: only a `str` can be a URL, never a `Path`. A gateway, which acts for users, passes only
 #         paths, so it opens no connector.

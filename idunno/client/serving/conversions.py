@@ -1,5 +1,5 @@
 # Has a worker convert the files of a model before they are deployed
-# (docs/internals/decisions/0031-conversions-are-trainings.md).
+# (docs/internals/decisions/0076-projects-and-packages.md).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

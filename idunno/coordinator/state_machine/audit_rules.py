@@ -1,4 +1,4 @@
-"""What the audit log records of each command (decision 62).
+"""What the audit log records of each command (decision 63).
 
 A rule sees the state before its command, which may yet be refused, so it must not raise. Its texts
 are replicated state: once released, they change only with the state machine version."""

@@ -1,4 +1,4 @@
-"""Serves the audit log, and records the changes that a node stores for a user (decision 62)."""
+"""Serves the audit log, and records the changes that a node stores for a user (decision 63)."""
 
 from __future__ import annotations
 

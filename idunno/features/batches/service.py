@@ -1,5 +1,5 @@
 # Files and batches of the OpenAI API, on every node
-# (docs/internals/decisions/0032-batches-are-jobs.md).
+# (docs/internals/decisions/0030-model-apis.md).
 #
 # Rule 1: it keeps no state. Each change takes effect by one command, and what a crash leaves
 #         between two commands expires, or is finished by the leader's next look.

@@ -1,4 +1,4 @@
-"""The RPCs that list, grant and revoke ports (decision 81)."""
+"""The RPCs that list, grant and revoke ports (decision 18)."""
 
 from __future__ import annotations
 

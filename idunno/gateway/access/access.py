@@ -5,7 +5,7 @@
 #         Only routes for Role.ANYONE, such as health checks, need none.
 # Rule 2: a change needs an authenticated user: by key, or by a connection from the node's own OS
 #         user that involves no browser or proxy.
-# Rule 3: a limited key is held to its rights at every address (decision 64).
+# Rule 3: a limited key is held to its rights at every address (decision 14).
 from __future__ import annotations
 
 import asyncio

@@ -1,5 +1,5 @@
 # A link between the gateways of two nodes, and its messages
-# (docs/internals/decisions/0017-gateways-talk-to-each-other.md).
+# (docs/internals/decisions/0017-routing.md).
 #
 # Rule 1: the connecting peer sends batches, and the other responds. Two directions need two links.
 # Rule 2: a link has two connections. Large messages take the second, and delay nothing else.

@@ -1,4 +1,4 @@
-# The releases that saved a model's files, against those that load them (decision 75).
+# The releases that saved a model's files, against those that load them (decision 76).
 #
 # Rule 1: a saved release is preferred wherever requirements.txt leaves the choice open. The owner's
 #         own pin and an empty file stay as they are.

@@ -1,5 +1,5 @@
 # The settings of a model that stands for OpenAI-compatible servers
-# (docs/internals/decisions/0033-only-admins-name-servers.md).
+# (docs/internals/decisions/0080-secrets.md).
 #
 # Rule 1: the settings are validated whenever they are made or read, so by the worker too.
 # Rule 2: an error never quotes an address or the value of `key_env`. Either may hold a secret, and

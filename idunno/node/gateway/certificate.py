@@ -1,5 +1,5 @@
 # The certificate that this node shows to HTTP clients
-# (docs/internals/decisions/0043-a-second-certificate-for-http.md).
+# (docs/internals/decisions/0011-connections.md).
 #
 # Rule 1: it has the node's key, but is in no roster, so it opens nothing between nodes.
 # Rule 2: a node that holds the CA's key signs its own. Any other asks the voters, and shows

@@ -1,5 +1,5 @@
 # Introduces the gateways of two nodes to each other
-# (docs/internals/decisions/0017-gateways-talk-to-each-other.md).
+# (docs/internals/decisions/0017-routing.md).
 from __future__ import annotations
 
 import logging

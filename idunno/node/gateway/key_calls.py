@@ -1,4 +1,4 @@
-"""The calls that the gateway's client may make for a limited key (decision 64).
+"""The calls that the gateway's client may make for a limited key (decision 14).
 
 This is the second check, behind that of the route. A call that is not listed here is refused. The
 handlers then keep the key to its own jobs and uploads, as they do for any user."""

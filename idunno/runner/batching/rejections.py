@@ -8,7 +8,7 @@
 # Rule 3: running out of memory may be the machine's fault. Such a row is reported to the agent, and
 #         gets its error only if another process runs out of memory too.
 # Rule 4: bad rows often share a cell, such as a missing value or an unknown category. Taking
-#         them out first spares their bisection (docs/internals/decisions/0090-row-errors.md).
+#         them out first spares their bisection (docs/internals/decisions/0024-calls.md).
 from __future__ import annotations
 
 import math

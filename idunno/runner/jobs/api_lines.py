@@ -1,5 +1,5 @@
 # Plans and runs a job whose rows are requests of the OpenAI API, in the model's process
-# (docs/internals/decisions/0032-batches-are-jobs.md).
+# (docs/internals/decisions/0030-model-apis.md).
 #
 # Rule 1: each line is a call of its own, and its error is its result. It never fails the task.
 # Rule 2: live requests are served between short slices, and while all calls wait.

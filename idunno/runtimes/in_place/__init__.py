@@ -1,1 +1,1 @@
-"""Compiles single estimators in a model's process, whichever code calls them (decision 83)."""
+"""Compiles single estimators in a model's process, whichever code calls them (decision 26)."""

@@ -1,7 +1,7 @@
 """The offset of a booster: an input column that is added to its raw score, before the link.
 
 XGBoost calls it `base_margin`, LightGBM `init_score` and CatBoost `baseline`. None of them records
-that a model was trained with one, so model.toml names it (decision 74).
+that a model was trained with one, so model.toml names it (decision 46).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Warnings at deploy about boosters that may have to be called in a way that no file records.
 
-They rest on guesses, so they never change how a model is called (decision 74).
+They rest on guesses, so they never change how a model is called (decision 46).
 """
 
 from __future__ import annotations

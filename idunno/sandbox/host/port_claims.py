@@ -1,5 +1,5 @@
 # Keeps the ports that models may connect to apart from those at which nodes serve HTTP without
-# keys. A model runs as its node's user, so it would be an admin there (decision 81).
+# keys. A model runs as its node's user, so it would be an admin there (decision 18).
 #
 # Rule 1: a claim is an abstract Unix datagram socket. Its name is shared by exactly the processes
 #         that share the port, it ends with its node, and no sandboxed process can create one.

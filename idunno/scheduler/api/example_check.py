@@ -1,4 +1,4 @@
-"""The call by which a deploying client tries a new version on its example (decision 68)."""
+"""The call by which a deploying client tries a new version on its example (decision 27)."""
 
 from __future__ import annotations
 

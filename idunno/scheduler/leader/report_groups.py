@@ -1,4 +1,4 @@
-"""Group commit for the results of tasks in a large cluster (decision 89).
+"""Group commit for the results of tasks in a large cluster (decision 19).
 
 An append to the log costs the leader a message to each node, and each node a disk sync, however
 many entries it has. So results wait for each other, and are proposed in one turn of the loop.

@@ -1,4 +1,4 @@
-# Chooses which idle models a worker keeps loaded (docs/internals/decisions/0041).
+# Chooses which idle models a worker keeps loaded (decision 13).
 #
 # Rule 1: Only models that are both idle and quick are unloaded for idleness, least recently used
 #         first, and only beyond the number that stay.

@@ -1,4 +1,4 @@
-# Chooses the releases of a project's packages, in turns with pip (decision 77).
+# Chooses the releases of a project's packages, in turns with pip (decision 76).
 #
 # Rule 1: pip gets exact pins, so it finds a conflict at once. With ranges, it would download
 #         release after release, and end at the newest that fits, not at the nearest.

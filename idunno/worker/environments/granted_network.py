@@ -1,4 +1,4 @@
-# Gives a version's processes the TCP ports with which it was deployed (decision 81).
+# Gives a version's processes the TCP ports with which it was deployed (decision 18).
 #
 # Rule 1: each port stays claimed for as long as the version may have a process here.
 # Rule 2: a node that cannot limit ports opens its whole network, and only to the code of admins.

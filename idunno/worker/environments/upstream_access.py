@@ -1,5 +1,5 @@
 # Decides whether a model's process gets the network and a key
-# (docs/internals/decisions/0033-only-admins-name-servers.md).
+# (docs/internals/decisions/0080-secrets.md).
 #
 # Rule 1: the version must have the state machine's mark, an owner who is still an admin, and no
 #         file but its settings.

@@ -1,7 +1,7 @@
 """Holds a new version back until its deployer has accepted its answers for an example.
 
 Rows, outputs and errors go only to that client. The reason for a refusal is stored, so it is a
-fixed text (decision 68).
+fixed text (decision 27).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 #
 # obstore reads the AWS_* variables by itself, but no files, and it asks the instance metadata
 # service even if AWS_EC2_METADATA_DISABLED forbids that. Credentials that obstore cannot fetch come
-# from botocore, which is imported only for those (decision 48).
+# from botocore, which is imported only for those (decision 4).
 from __future__ import annotations
 
 import configparser

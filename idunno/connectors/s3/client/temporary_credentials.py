@@ -1,4 +1,4 @@
-"""Temporary credentials that botocore fetches and renews (decision 48): those of single sign-on, an
+"""Temporary credentials that botocore fetches and renews (decision 4): those of single sign-on, an
 assumed role, a `credential_process`, and a container's credential server.
 
 botocore's messages may quote a response or a program's output, so none is passed on.

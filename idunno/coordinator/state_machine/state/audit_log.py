@@ -1,4 +1,4 @@
-"""The audit log's entries, and which of them it drops when it is full (decision 62)."""
+"""The audit log's entries, and which of them it drops when it is full (decision 63)."""
 
 from __future__ import annotations
 

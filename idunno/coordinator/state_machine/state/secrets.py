@@ -15,7 +15,7 @@ class SecretRecord(Record, frozen=True):
     name: str  # of the variable; of an .env file: `env_file_name`
     sealed: bytes  # only features/secrets/ can decrypt it
     at_ms: int
-    outbox: bytes = b""  # of a notification target (decision 86)
+    outbox: bytes = b""  # of a notification target (decision 84)
     serial: int = 0  # counts the changes of the outbox
 
     @property

@@ -1,4 +1,4 @@
-# The files of tracked models (docs/internals/decisions/0039-labels-are-scored-by-the-client.md).
+# The files of tracked models (docs/internals/decisions/0040-accuracy-and-canaries.md).
 #
 # Rule 1: states and sheets change by compare-and-swap, so any node may write them.
 # Rule 2: a writer of a sheet looks at the state afterwards, and expiry reads sheets after it has

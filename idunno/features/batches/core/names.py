@@ -1,5 +1,5 @@
 # Where uploads, and batches without a job, are in the file store
-# (docs/internals/decisions/0032-batches-are-jobs.md).
+# (docs/internals/decisions/0030-model-apis.md).
 #
 # Rule 1: each has a folder among those of jobs, which other users cannot read. Its name is no valid
 #         job id, so nobody can remove it by forgetting a job.

@@ -1,4 +1,4 @@
-"""Runs a table's rows through a new version, and compares its outputs (decision 68)."""
+"""Runs a table's rows through a new version, and compares its outputs (decision 27)."""
 
 from __future__ import annotations
 

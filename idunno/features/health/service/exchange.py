@@ -1,5 +1,5 @@
 # Makes one list of the problems that single nodes report, and keeps it on all nodes
-# (docs/internals/decisions/0084-health-is-what-clients-get.md).
+# (docs/internals/decisions/0084-operations.md).
 #
 # Rule 1: the leader asks each live node for its report, and sends the list along if it has changed.
 # Rule 2: a node's problems stay listed while it is silent, and a drift until it is measured again.

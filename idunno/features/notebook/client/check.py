@@ -1,4 +1,4 @@
-"""Compares a new version's answers with those of the object that it was made of (decision 68)."""
+"""Compares a new version's answers with those of the object that it was made of (decision 27)."""
 
 from __future__ import annotations
 

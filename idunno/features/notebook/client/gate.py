@@ -1,4 +1,4 @@
-"""The client's end of the check that holds a new version back (decision 68)."""
+"""The client's end of the check that holds a new version back (decision 27)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a target has been told, and what it has yet to get (decision 86)."""
+"""What a target has been told, and what it has yet to get (decision 84)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reports problems while this node leads, and a lost quorum while no node does (decision 86)."""
+"""Reports problems while this node leads, and a lost quorum while no node does (decision 84)."""
 
 from __future__ import annotations
 

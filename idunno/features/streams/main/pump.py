@@ -1,4 +1,4 @@
-# Takes the messages of a stream from its source through its model to its target (decision 35).
+# Takes the messages of a stream from its source through its model to its target (decision 34).
 #
 # Rule 1: a message is committed only after the broker has acknowledged its output or dead letter.
 # Rule 2: messages leave in the order in which they came. An outcome waits for all earlier ones.

@@ -1,6 +1,6 @@
 # Calls, from their first step in a model's process to their end. A *call* is a response that takes
 # steps: a request of the OpenAI API, a stepwise model's prediction, or a Python generator's stream
-# (docs/internals/decisions/0024-streams-are-pulled.md).
+# (docs/internals/decisions/0024-calls.md).
 #
 # Rule 1: a call is opened by an ordinary request, which is queued, routed and retried like any
 #         other. If that does not end it, it is polled in that process.

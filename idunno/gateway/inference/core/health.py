@@ -1,5 +1,5 @@
 # Tells a model's faults from its callers', and finds the versions that fail at this gateway
-# (docs/internals/decisions/0084-health-is-what-clients-get.md).
+# (docs/internals/decisions/0084-operations.md).
 #
 # Rule 1: an exception in a model's code may be the caller's fault. A probe decides: a request that
 #         the model has answered before. It is sent only while most requests fail.

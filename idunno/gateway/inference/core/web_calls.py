@@ -1,4 +1,4 @@
-# A request to a web app as a call (docs/internals/decisions/0078-web-requests-overlap.md).
+# A request to a web app as a call (docs/internals/decisions/0078-web-apps.md).
 #
 # Rule 1: most calls end with their opening. The others are polled alone, while the client has room.
 # Rule 2: once an opening may have reached an app, it is sent again only if that version has

@@ -1,5 +1,5 @@
 # What an address serves before its node has caught up
-# (docs/internals/decisions/0021-a-started-node-waits-for-the-cluster.md).
+# (docs/internals/decisions/0002-replicated-log.md).
 #
 # Rule 1: only routes marked `early` are served: liveness, and what an operator needs to see why the
 #         node waits. Every other request is refused at once, before its body is read.

@@ -1,4 +1,4 @@
-# /docs: Swagger UI for /openapi.json (docs/internals/decisions/0045-api-documentation.md).
+# /docs: Swagger UI for /openapi.json (docs/internals/decisions/0004-dependencies.md).
 #
 # Rule 1: these files are the same for all users and hold no data, so they need no key. The page
 #         asks for one if /openapi.json does.

@@ -1,4 +1,4 @@
-"""Decides when the rest of a running job gets tasks of another size (decisions 19 and 89)."""
+"""Decides when the rest of a running job gets tasks of another size (decision 19)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Chooses the number of rows in a task (decisions 19 and 89)."""
+"""Chooses the number of rows in a task (decision 19)."""
 
 from __future__ import annotations
 

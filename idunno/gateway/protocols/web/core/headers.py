@@ -1,4 +1,4 @@
-# The headers that pass between a client and a web app, which is not trusted (decision 79).
+# The headers that pass between a client and a web app, which is not trusted (decision 78).
 #
 # Rule 1: no credential of idunno reaches an app, and no app sets the dashboard's cookie. That holds
 #         at its own address too, because cookies ignore ports.
