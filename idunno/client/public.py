@@ -102,6 +102,7 @@ from idunno.features.training.api import TrainingInfo as TrainingInfo
 from idunno.grep.messages import CopyUsed as CopyUsed, Line as Line
 from idunno.jobs.datasets.spec import (
     DatasetInfo as DatasetInfo,
+    DatasetNote as DatasetNote,
     DatasetReport as DatasetReport,
     DatasetSpec as DatasetSpec,
     FailedFile as FailedFile,

@@ -17,6 +17,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.latency import Timing
 from idunno.base.structs import message_decoder
+from idunno.jobs.datasets.notes import CountedNotes
 from idunno.jobs.datasets.pieces import Layout, Piece, Scoring, Types
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.pipeline import Pipeline
@@ -105,6 +106,7 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     split: Scoring | None = None  # as in Count; the output is a part
     skipped: Skipped | None = None  # set in a stage, whose output is blocks even for a split
     threads: int = 0  # a limit for this task; 0: as in Load
+    with_notes: bool = False  # the result has the model's notes on all rows
 
 
 class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
@@ -240,6 +242,7 @@ class TaskResult(msgspec.Struct, frozen=True, tag="ran"):
     content: bytes = b""  # the output, if it is inline
     # The results of the tasks in `more`, up to the first that fails or has too much output.
     more: list[TaskResult] = []
+    notes: CountedNotes = []
 
 
 class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
@@ -282,6 +285,7 @@ class Direction(msgspec.Struct, frozen=True, tag="direction"):
     errors: int = 0
     first_error: str = ""
     form: Any = None  # of a sample
+    notes: CountedNotes = []  # of the part's encoder
 
 
 class Replayed(msgspec.Struct, frozen=True, tag="replayed"):

@@ -209,6 +209,7 @@ class Jobs(Base):
         dry_run: bool = False,
         delete: bool = True,
         share_results: bool = False,
+        max_errors: int | str | None = None,
         include: str | Sequence[str] = (),
         exclude: str | Sequence[str] = (),
         where: str | Sequence[str] = (),
@@ -247,6 +248,7 @@ class Jobs(Base):
         file as a whole. `all` scores every file again, and `retry_errors` the parts with row
         errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts whose inputs
         are gone. `share_results` allows an output that more users can read than the input.
+        `max_errors` fails the run if more of its rows have errors: a count, or a share as "0.5%".
         `include` and `exclude` are glob patterns of files, and `where` has conditions on partition
         keys, as "day>=2026-01-01". `keep_history` leaves the results of earlier model versions.
 
@@ -266,6 +268,7 @@ class Jobs(Base):
             "per_file": per_file,
             "all": all,
             "retry_errors": retry_errors,
+            "max_errors": max_errors,
             "dry_run": dry_run,
             "delete": delete,
             "share_results": share_results,

@@ -23,6 +23,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import (
 from idunno.coordinator.state_machine.schema.records import DATASET, DatasetRun, JobRecord
 from idunno.coordinator.state_machine.schema.results import JobResult, TaskResult
 from idunno.coordinator.state_machine.state.ledger import ERROR_MAX, QUERIES_MAX
+from idunno.jobs.datasets.notes import has_room
 
 GIVEN_UP_MAX: Final = 100
 """A run ends when so many splits in a row have used up their attempts. With a store that is down,
@@ -105,6 +106,10 @@ def _complete_split(machine: MachineState, command: CompleteSplit, caller: Calle
         raise InvalidArgument(f"task {command.task} of job {command.job} is no split")
     _check_counts(command.files, command.expected_rows, receipt.errors, receipt.rows - receipt.errors)
     check_timing(command.timing)
+    notes = run.notes
+    for cause, note in command.notes.items():
+        if cause not in notes and has_room(notes.values(), note):
+            notes = notes | {cause: note}
     run = replace(
         run,
         rows=run.rows + receipt.rows - command.expected_rows,
@@ -112,6 +117,7 @@ def _complete_split(machine: MachineState, command: CompleteSplit, caller: Calle
         rows_done=run.rows_done + receipt.rows,
         row_errors=run.row_errors + receipt.errors,
         given_up=0,
+        notes=notes,
     )
     with machine.ledger.changing(command.job) as entry:
         entry.record = replace(record, dataset=run)
@@ -134,7 +140,7 @@ def _commit(machine: MachineState, command: CommitDataset, caller: Caller) -> Ta
     if machine.ledger.counts(command.job).ready > 1:
         raise Conflict(f"job {command.job} cannot be committed before all its splits have ended")
     with machine.ledger.changing(command.job) as entry:
-        entry.record = replace(record, dataset=replace(run, report=command.report))
+        entry.record = replace(record, dataset=replace(run, report=command.report, notes={}))
         entry.put(replace(entry.task(command.task), state="success", done=1))
         entry.drop_receipts()
     machine.ledger.finish(entry, "failed" if command.error else "success", command.error[:ERROR_MAX], machine.now_ms)

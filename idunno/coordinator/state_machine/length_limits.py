@@ -101,6 +101,8 @@ def _dataset_plan(command: dataset_commands.PlanDataset) -> None:
 def _split(command: dataset_commands.CompleteSplit) -> None:
     check_request("node", command.node)
     _check_size("the version of a part", len(command.receipt.version), VERSION_BYTES_MAX)
+    texts = (*command.receipt.notes, *command.notes, *(note.text for note in command.notes.values()))
+    _check_size("the notes of a split", sum(map(len, texts)), JOB_BYTES_MAX)
 
 
 def _dataset_commit(command: dataset_commands.CommitDataset) -> None:

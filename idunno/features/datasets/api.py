@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.jobs.datasets.spec import DatasetInfo as DatasetInfo
+from idunno.jobs.datasets.spec import DatasetNote as DatasetNote
 from idunno.jobs.datasets.spec import DatasetReport as DatasetReport
 from idunno.jobs.datasets.spec import DatasetSpec as DatasetSpec
 from idunno.jobs.datasets.spec import FailedFile as FailedFile

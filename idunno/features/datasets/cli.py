@@ -19,7 +19,7 @@ from idunno.cli.common.wait_reason import WaitReason
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.jobs.datasets.spec import DatasetReport
+    from idunno.jobs.datasets.spec import DatasetNote, DatasetReport
     from idunno.scheduler.api.calls import JobInfo
 
 QUIET_S: Final = 5.0
@@ -57,6 +57,9 @@ dataset_options: Final = together(
     click.option("--per-file", is_flag=True, help="Dataset: give the model each file as a whole."),
     click.option("--all", is_flag=True, help="Dataset: also score the files that have not changed."),
     click.option("--retry-errors", is_flag=True, help="Dataset: score parts with row errors again."),
+    click.option(
+        "--max-errors", metavar="N|P%", help="Dataset: fail if more new rows have errors. [default: no limit]"
+    ),
     click.option(
         "--no-delete",
         "delete",
@@ -161,8 +164,7 @@ def conclude(finished: FinishedRun, began: float) -> None:
     document = _document(info, report, began) | {"note": info.note, "reason": info.reason}
     lines = _summary(info, report)
     result(document, lambda: click.echo("\n".join(map(render.printable, lines)), nl=bool(lines)))
-    if info.note:
-        note(info.note)
+    _show_notes(info, report.notes if report else [])
     if info.state != "success":
         raise ModelFailed(f"job {info.job} {info.state}: {info.reason or 'no reason was given'}")
     if info.errors:
@@ -173,6 +175,21 @@ def conclude(finished: FinishedRun, began: float) -> None:
         if info.errors == info.done:
             raise ModelFailed(text)
         note(text)
+
+
+def _show_notes(info: JobInfo, of_splits: Sequence[DatasetNote]) -> None:
+    """The job's own note is about the listing and the sample, which the splits may repeat."""
+    from idunno.jobs.datasets.notes import cause_of, sentences
+
+    causes = {one.cause for one in of_splits}
+    if own := [sentence for sentence in sentences(info.note) if cause_of(sentence) not in causes]:
+        note("; ".join(own))
+    for one in of_splits:
+        note(note_line(one))
+
+
+def note_line(one: DatasetNote) -> str:
+    return render.printable(f"{'warning' if one.is_warning else 'note'}: {one}")
 
 
 def _document(info: JobInfo, report: DatasetReport | None, began: float) -> dict[str, Any]:

@@ -51,6 +51,8 @@ def spec_of(
         raise InvalidArgument(f"a dataset job cannot write {format}: choose parquet, csv or jsonl")
     if unknown := sorted(fields.keys() - set(DatasetSpec.__struct_fields__)):
         raise InvalidArgument(f"a dataset job has no option {unknown[0]}: see `idunno docs datasets`")
+    if isinstance(fields.get("max_errors"), int | float):  # so that 5 and "5" are the same schedule
+        fields["max_errors"] = str(fields["max_errors"])
     fields |= {name: [fields[name]] for name in ("include", "exclude", "where") if isinstance(fields.get(name), str)}
     fields |= {
         "model": model,
@@ -86,7 +88,7 @@ def _input_url(data: object) -> str:
 def refuse_options(given: Mapping[str, object]) -> None:
     """For an ordinary job. Raises InvalidArgument if one of these differs from its default."""
     for name, value in given.items():
-        if bool(value) != (name in ("delete", "escape_formulas")):
+        if bool(value) != (name in ("delete", "escape_formulas")) or (name, value) == ("max_errors", 0):
             raise InvalidArgument(f"`{name}` is only for dataset jobs: give `output` as {FOLDERS}")
 
 

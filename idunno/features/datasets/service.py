@@ -13,6 +13,7 @@ from idunno.coordinator.state_machine.schema.commands import SINCE
 from idunno.coordinator.state_machine.schema.dataset_commands import SubmitDataset
 from idunno.features.datasets.api import DATASET_REPORT, START_DATASET, GetReport, StartDataset
 from idunno.jobs import urls
+from idunno.jobs.datasets.outcome import errors_allowed
 from idunno.jobs.datasets.pieces import check_schema, options_of
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, option_of_version_8
@@ -45,6 +46,8 @@ class DatasetService:
             raise InvalidArgument("give either the columns to keep, or keep all")
         options.encode(options_of(spec))
         check_schema(spec.schema)
+        if spec.max_errors is not None:
+            errors_allowed(spec.max_errors, 0)
         Selection(spec)
         roster = (await self._coordinator.read(READ_S)).roster
         roster.require_version(SINCE[SubmitDataset], "a dataset job")

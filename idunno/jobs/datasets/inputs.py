@@ -33,6 +33,7 @@ class Inputs(NamedTuple):
     partitions: dict[str, dict[str, Value]]  # by relative folder
     note: str = ""
     delta: DeltaInput | None = None
+    empty: Sequence[str] = ()  # tables of 0 bytes, which are not among the files
 
     @property
     def keys(self) -> dict[str, str]:
@@ -68,6 +69,7 @@ def select_inputs(listing: Listing, signature: Signature | None, selection: Sele
     files = [file for file in files if selection.takes(file.name)]
     if not files:
         raise InvalidArgument(f"no file in {url} passes --include, --exclude and --where: check them")
+    empty = {file.name for file in files if not file.size}
     kind, note = _grouped_kind(files, signature, is_one), ""
     if kind == "media" and (not takes_files(signature) or media_of(signature) is members.RECORDINGS):
         places, note = members.choose([file.name for file in files], media_of(signature))
@@ -92,7 +94,8 @@ def select_inputs(listing: Listing, signature: Signature | None, selection: Sele
     examples = {folder_of(file.name): file.name for file in files}
     partitions = table_parts.partitions(url, list(examples.values()))
     selection.check_keys(table_parts.folder_values(files[0].name))
-    return Inputs(url, kind, files, dict(zip(examples, partitions, strict=True)), note)
+    empty.difference_update(file.name for file in files)
+    return Inputs(url, kind, files, dict(zip(examples, partitions, strict=True)), note, empty=sorted(empty))
 
 
 def _grouped_kind(files: Sequence[Entry], signature: Signature | None, is_one: bool) -> Kind:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.jobs import urls
+from idunno.jobs.datasets.notes import Note
 from idunno.jobs.datasets.pieces import Natural, Span, Types
 from idunno.jobs.datasets.sizing import RowCost
 from idunno.jobs.datasets.spec import DatasetSpec, Receipt
@@ -41,11 +42,13 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     options: str  # a hash of them, and of the types
     span: Span | None = None  # None: all rows
     version: str = ""  # its own, if it is done
-    rows: Natural = 0
+    rows: Natural = 0  # while it is pending: those of an earlier part of its file
     row_errors: Natural = 0
     error: str = ""  # why it is still pending
     task: int | None = None  # that writes it, until the run has committed
     is_orphan: bool = False  # its inputs are gone
+    notes: dict[str, Natural] | None = None  # counts by cause
+    is_recent: bool = False  # reports cover it, until a run scores others after a successful one
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +62,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     is_fixed: bool = False  # a part was written with these types
     cost: RowCost
     removed: list[str] = []  # parts that were deleted; a frozen worker may yet write them again
+    notes: dict[str, Note] = {}  # an example of each cause that a part names
     parts: list[Part] = []
 
     @property
@@ -118,7 +122,9 @@ def decode(content: bytes, folder: str) -> Manifest:
     return manifest
 
 
-def with_outcomes(manifest: Manifest, outcomes: Outcomes) -> Manifest:
+def with_outcomes(manifest: Manifest, outcomes: Outcomes, notes: Mapping[str, Note] | None = None) -> Manifest:
+    """The manifest after these tasks. `notes`: of their run, by cause."""
+
     def updated(part: Part) -> Part:
         if part.task is None:
             return part
@@ -133,10 +139,18 @@ def with_outcomes(manifest: Manifest, outcomes: Outcomes) -> Manifest:
             version=outcome.version,
             rows=outcome.rows,
             row_errors=outcome.errors,
+            notes=outcome.notes or None,
+            is_recent=True,
         )
 
     is_fixed = manifest.is_fixed or any(isinstance(outcome, Receipt) for outcome in outcomes.values())
-    return replace(manifest, is_fixed=is_fixed, parts=[updated(part) for part in manifest.parts])
+    parts, known = [updated(part) for part in manifest.parts], {**manifest.notes, **(notes or {})}
+    named = {cause: known[cause] for part in parts for cause in part.notes or () if cause in known}
+    return replace(manifest, is_fixed=is_fixed, notes=named, parts=parts)
+
+
+def none_recent(manifest: Manifest) -> Manifest:
+    return replace(manifest, parts=[replace(one, is_recent=False) if one.is_recent else one for one in manifest.parts])
 
 
 def all_pending(manifest: Manifest) -> Manifest:

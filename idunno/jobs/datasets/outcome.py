@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
+import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from fractions import Fraction
+from itertools import islice
 from typing import Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import one_line
 from idunno.jobs.datasets.manifest import REMOVED_MAX, Manifest, Part
+from idunno.jobs.datasets.notes import LEFT_OUT, Note, cause_of, with_count
 from idunno.jobs.datasets.selection import Selection
-from idunno.jobs.datasets.spec import DatasetReport, FailedFile
+from idunno.jobs.datasets.spec import DatasetNote, DatasetReport, DatasetSpec, FailedFile
 from idunno.jobs.store import Entry
 
-LIST_BYTES_MAX: Final = 15_000
-"""The ledger keeps a report, which has two such lists at most."""
+LIST_BYTES_MAX: Final = 10_000
+"""The ledger keeps a report, which has three such lists at most."""
+EXAMPLES: Final = 3
+WARNING_SHARE: Final = 0.01
+"""Of a part's rows. Most large tables have a few new categories or bad cells every night."""
+ROW_ERRORS: Final = "row-errors"
+"""The cause of the note about them."""
 
 T = TypeVar("T")
 
@@ -61,10 +73,65 @@ def without(manifest: Manifest, deleted: Collection[Part]) -> Manifest:
     return replace(manifest, parts=parts, removed=[*manifest.removed, *names][-REMOVED_MAX:])
 
 
+def _recent(manifest: Manifest) -> list[Part]:
+    return [part for part in manifest.parts if part.is_recent and part.state == "done" and not part.is_orphan]
+
+
+def errors_allowed(limit: int | str, rows: int) -> int:
+    """How many of these rows may fail by `--max-errors`. Raises InvalidArgument."""
+    match = re.fullmatch(r"(\d{1,15})|(100|\d{1,2}|\d{0,2}\.\d{1,12}) ?%", str(limit))
+    if match is None:
+        raise InvalidArgument(
+            f"--max-errors cannot be {str(limit)[:40]!r}: give a number of rows, or a share such as 0.5%"
+        )
+    return int(match[1] or Fraction(match[2]) * rows / 100)
+
+
+def excess_errors(manifest: Manifest, spec: DatasetSpec) -> str:
+    """Why row errors fail the run; "" if they do not. A long history must not hide a bad night."""
+    parts = _recent(manifest)
+    errors, rows = sum(part.row_errors for part in parts), sum(part.rows for part in parts)
+    if spec.max_errors is None or errors <= errors_allowed(spec.max_errors, rows):
+        return ""
+    return (
+        f"{errors:,} of {rows:,} new rows failed, but --max-errors is {spec.max_errors}: correct or remove their "
+        "files, score them again with --retry-errors, or raise the limit"
+    )
+
+
+def with_notes(report: DatasetReport, manifest: Manifest, spec: DatasetSpec) -> DatasetReport:
+    """The report with the notes and row errors of the recent parts."""
+    known = manifest.notes | {ROW_ERRORS: Note("0 rows failed", is_warning=spec.max_errors is None)}
+    found, left_out = defaultdict[str, list[tuple[Part, int]]](list), cause_of(LEFT_OUT.text)
+    for part in _recent(manifest):
+        if part.row_errors:
+            found[ROW_ERRORS].append((part, part.row_errors))
+        for cause, count in (part.notes or {}).items():
+            found[cause if cause in known else left_out].append((part, count))
+    notes = [_summed(cause, known.get(cause, LEFT_OUT), counts) for cause, counts in found.items()]
+    notes.sort(key=lambda note: (not note.is_warning, -note.files))
+    return replace(report, row_errors=sum(count for _, count in found[ROW_ERRORS]), notes=first_of(notes))
+
+
+def _summed(cause: str, note: Note, counts: list[tuple[Part, int]]) -> DatasetNote:
+    """A group is named by its part, since it is not known which of its files are meant."""
+    worst_first = (part for part, _ in sorted(counts, key=lambda pair: -pair[1]))
+    files = dict.fromkeys(part.name if len(part.inputs) > 1 else part.inputs[0].name for part in worst_first)
+    total = min(sum(count for _, count in counts), 1 << 50)
+    return DatasetNote(
+        cause=cause,
+        text=with_count(one_line(note.text), total),
+        is_warning=note.is_warning and any(not count or count >= WARNING_SHARE * part.rows for part, count in counts),
+        count=total,
+        files=len(files),
+        examples=list(islice(files, EXAMPLES)),
+    )
+
+
 def report_of(planned: DatasetReport, failed: Mapping[str, str], deleted: Collection[Entry]) -> DatasetReport:
     return replace(
         planned,
-        scored=max(0, planned.scored - len(failed)),
+        scored=max(0, planned.scored + planned.failed - len(failed)),
         failed=len(failed),
         failed_files=first_of(FailedFile(*pair) for pair in failed.items()),
         deleted=len(deleted),

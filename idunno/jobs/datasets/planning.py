@@ -17,13 +17,14 @@ from idunno.jobs.datasets.outcome import first_of, obsolete_parts
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Span
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.sizing import RunCapacity, Sizer
-from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec
+from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, FailedFile
 from idunno.jobs.datasets.stored_plan import Split
 from idunno.jobs.store import ABSENT, Entry
 
 SPLITS_MAX: Final = 500_000
 CHECKED_ROWS: Final = 64
 """Enough for the check whether rows interact."""
+EMPTIED: Final = "it is empty now, so its earlier results were kept: restore it, or delete it or its parts"
 
 
 class RunPlan(NamedTuple):
@@ -52,6 +53,8 @@ class Planner:
         self._is_grouped = inputs.kind in GROUPED
         self.dropped: set[str] = set()
         """Inputs that are gone from groups which are written again. That deletes their rows."""
+        self._had_rows = {one.inputs[0].name: one.rows for one in manifest.parts if one.rows and one.name in output}
+        self._emptied = self._had_rows.keys() & inputs.empty
         recorded = [part for part in manifest.parts if part.state != "superseded"]
         self._reused = list(self._reused_groups(recorded) if self._is_grouped else self._reused_tables(recorded))
         covered = {file.name for part in self._reused for file in part.inputs}
@@ -84,7 +87,9 @@ class Planner:
         return RunPlan(manifest, self._splits(pending), self._report(manifest, pending))
 
     def _pending(self, name: str, inputs: list[Entry], span: Span | None = None, error: str = "") -> Part:
-        return Part(name, "pending", inputs, *self._recipe, span, error=error)
+        return Part(
+            name, "pending", inputs, *self._recipe, span, rows=self._had_rows.get(inputs[0].name, 0), error=error
+        )
 
     def _is_current(self, part: Part) -> bool:
         if self._spec.all or (self._spec.retry_errors and part.row_errors) or part.state != "done":
@@ -121,6 +126,8 @@ class Planner:
             is_same = present == [file for file in part.inputs if self._spec.delete or file.name not in gone]
             if is_same and self._is_current(part):
                 yield replace(part, is_orphan=False)
+            elif part.name in self._output and (emptied := _emptied(part.inputs, present)):
+                yield self._pending(part.name, part.inputs, error=f"{min(emptied)}: {EMPTIED}")
             elif gone and not self._spec.delete and part.name in self._output:
                 raise InvalidArgument(
                     f"{part.name} must be scored again, and would lose the row of {min(gone)}, which is gone: move "
@@ -164,6 +171,8 @@ class Planner:
     def _left_over(self, part: Part) -> Part:
         if any(file.name in self._files for file in part.inputs):
             return replace(part, state="superseded", is_orphan=False)
+        if part.inputs[0].name in self._emptied:
+            return replace(part, state="pending", error=EMPTIED, is_orphan=False)
         return replace(part, is_orphan=True)
 
     def _rows(self, files: Sequence[Entry], span: Span | None = None) -> int:
@@ -185,9 +194,15 @@ class Planner:
                 rows=self._rows(part.inputs, part.span),
                 error=part.error,
                 delta_files={file.name: table.files[file.name] for file in part.inputs} if table else {},
+                had_rows=last_of_file[part.inputs[0].name] is part and self._must_have_rows(part),
             )
             for part in pending
         ]
+
+    def _must_have_rows(self, last: Part) -> bool:
+        """Whether a file's last part may turn out to be its only one, and empty, although the file
+        has results. A table with a log loses rows on purpose."""
+        return bool(last.rows) and not (last.span and last.span.last) and self._inputs.delta is None
 
     def _report(self, manifest: Manifest, pending: Sequence[Part]) -> DatasetReport:
         scored = dict.fromkeys(file.name for part in pending for file in part.inputs)
@@ -197,6 +212,8 @@ class Planner:
         return DatasetReport(
             scored=len(scored),
             unchanged=len(self._files) - len(scored),
+            failed=len(self._emptied),
+            failed_files=first_of(FailedFile(name, EMPTIED) for name in sorted(self._emptied)),
             deleted=len(deleted),
             scored_files=first_of(scored) if self._spec.dry_run else [],
             deleted_parts=first_of(deleted),
@@ -219,6 +236,10 @@ def check_history(spec: DatasetSpec, last: Manifest, manifest: Manifest) -> str:
                 f"the earlier results have other output columns or types than the model gives: {advice}"
             )
     return f"earlier results outside --where stay as they are (parts: {outside:,})" if outside else ""
+
+
+def _emptied(before: Iterable[Entry], now: Iterable[Entry]) -> set[str]:
+    return {file.name for file in before if file.size} & {file.name for file in now if not file.size}
 
 
 def _stem(name: str) -> str:

@@ -36,6 +36,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     delete: bool = True  # parts whose inputs are gone
     share_results: bool = False  # more users may read the output than the input
     retain: str = ""  # how long the finished job is kept, as in "7d"; "": as the cluster says. Its output stays
+    max_errors: int | str | None = None  # more row errors fail the run: a count, or a share as in "0.5%"
     include: tuple[str, ...] = ()  # glob patterns
     exclude: tuple[str, ...] = ()
     where: tuple[str, ...] = ()  # conditions on partition keys
@@ -64,6 +65,21 @@ class FailedFile(msgspec.Struct, AsDataclass, frozen=True):
     error: str
 
 
+class DatasetNote(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
+    """The notes of one cause. It may quote the input."""
+
+    cause: str  # an id, by which the parts in `_manifest.json` name it
+    text: str
+    is_warning: bool = False  # results may be wrong, so it is listed as a problem
+    count: int = 0  # of cells or rows; 0: it is about whole files
+    files: int = 0
+    examples: list[str] = []  # those with the highest counts
+
+    def __str__(self) -> str:
+        more = f" and {self.files - len(self.examples):,} more" if self.files > len(self.examples) else ""
+        return f"{self.text} (in {', '.join(self.examples)}{more})"
+
+
 class DatasetReport(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
     """What a run has done; until it has committed, and for a dry run, what it would do. The lists
     have the first names only; `_manifest.json` has all."""
@@ -75,6 +91,9 @@ class DatasetReport(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
     scored_files: list[str] = []  # only of a dry run
     deleted_parts: list[str] = []
     failed_files: list[FailedFile] = []
+    # These include the failed runs just before it. A run that scores nothing repeats them.
+    row_errors: int = 0
+    notes: list[DatasetNote] = []  # warnings first
 
 
 class Receipt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -83,3 +102,4 @@ class Receipt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
     version: str
     rows: int = 0
     errors: int = 0  # of those rows
+    notes: dict[str, int] = {}  # counts by cause (notes.py); written from state machine version 8 on

@@ -27,6 +27,7 @@ class Split(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     rows: int  # expected
     error: str = ""  # with which it fails, because its file could not be divided
     delta_files: dict[str, DataFile] = {}  # by the name of the input
+    had_rows: bool = False  # its file has results, which an empty part must not replace
 
 
 class StoredPlan(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ from idunno.formats.table_builder import OutputMisfit, TableBuilder
 from idunno.formats.values import Values, values_of
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
+from idunno.jobs.datasets.notes import Notes
 from idunno.jobs.datasets.pieces import GROUPED, Scoring
 from idunno.models.results import Block
 from idunno.runner.datasets.delta.vectors import deleted_rows
@@ -71,6 +72,7 @@ class PartEncoder:
         self._tables: list[pa.Table] = []
         self._sink = io.BytesIO()
         self._writer: Any = None
+        self.notes = Notes()
         self.unread = 0  # rows that never reached the model
         self.first_error = ""  # of those
         if scoring.spec.format == "parquet":
@@ -99,6 +101,8 @@ class PartEncoder:
     def finish(self) -> Iterator[bytes]:
         if any(map(len, self._tables)):
             self._write_group()
+        for note in self._writer.finish() if self._scoring.spec.format == "csv" else ():
+            self.notes.add(note)
         if self._writer is not None:
             self._writer.close()
         yield self._written()

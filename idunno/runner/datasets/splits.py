@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import os
 
+from msgspec.structs import replace
+
 from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.rows import Layer, Reader
 from idunno.ipc.control import Count, RowCount, Run, TaskResult
+from idunno.jobs.datasets.notes import sentences
 from idunno.jobs.datasets.pieces import Scoring, options_of
 from idunno.models import options, plans
 from idunno.models.plans import Plan
@@ -45,11 +49,14 @@ class Splits:
         encoder = part or BlockEncoder(columnar=True, typed=options.decode(request.options).typed)
         task = Task(self._tasks, model, request, reader, observer)
         ran = task.run(encoder if scoring.spec.per_file else SpotChecks(encoder, task, model, reader))
+        for sentence in _reader_notes(reader):
+            task.notes.add(sentence)
+        task.notes.extend(part.notes.counted() if part else [])
         if (request.first, request.last) == (0, reader.count()):  # else poison rows are being searched
             self._close()
             if part is not None:
                 part.check_some_fit(reader.count())
-        return ran
+        return replace(ran, notes=task.notes.counted())
 
     def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring) -> Plan:
         spec, verdict = scoring.spec, scoring.types.verdict
@@ -73,3 +80,9 @@ class Splits:
     def _close(self) -> None:
         while self._open:
             self._open.popitem()[1].close()
+
+
+def _reader_notes(reader: Reader) -> list[str]:
+    """The notes of all layers, which may have got more while they were read."""
+    inner = _reader_notes(reader.source) if isinstance(reader, Layer) else []
+    return list(dict.fromkeys([*inner, *sentences(reader.note)]))

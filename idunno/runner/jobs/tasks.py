@@ -13,6 +13,7 @@ from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import TaskChunkSize
 from idunno.ipc.control import Run, TaskResult
+from idunno.jobs.datasets.notes import Notes
 from idunno.models import options, parameters, plans, results
 from idunno.models.batching import BatchPolicy
 from idunno.models.plans import Plan
@@ -36,6 +37,7 @@ from idunno.runner.interface.model import (
 )
 from idunno.runner.jobs import api_lines, verdicts
 from idunno.runner.jobs.chunks import run_chunk
+from idunno.runner.jobs.model_notes import noting
 from idunno.runner.jobs.sources import InThread, Skipping, Sources, read_chunk, read_chunks, row_width
 from idunno.runner.jobs.tally import Tally, with_advice
 from idunno.runner.jobs.task_output import TaskOutput
@@ -86,7 +88,7 @@ class Task:
         self._tasks, self._model, self._task = tasks, model, task
         self._plan, self._chosen = plans.decode(task.plan), options.decode(task.options)
         self._source: Reader = Skipping(source, task.skipped) if task.skipped and task.skipped.bits else source
-        self._budget = Budget()
+        self._budget, self.notes = Budget(), Notes()
         self._model_s = 0.0  # of the last chunk
         self._for_version: Signature | None = None
         params, contributions = parameters.for_model(model.signature, self._chosen.params)
@@ -97,7 +99,7 @@ class Task:
             self._first_policy(),
             params,
             unit,
-            observer=observer,
+            observer=noting(model, self.notes, observer) if task.with_notes else observer,
             contributions=contributions,
             typed=self._chosen.typed,
         )
@@ -132,9 +134,10 @@ class Task:
         is_split = task.split is not None and task.last - task.first == self._source.count()
         if tally.is_hopeless or tally.out_of_memory or not (is_split or task.skipped):
             tally.check(() if signature.inputs[0].columns else self._chosen.keep)
-        return TaskResult(
+        result = TaskResult(
             tally.done, tally.errors, out.size, timing.record(), self._for_version, tally.out_of_memory, out.content
         )
+        return replace(result, notes=self.notes.counted())
 
     def _pause(self) -> None:
         if self._tasks.pause():

@@ -14,6 +14,7 @@ from idunno.formats import typed_cells
 from idunno.formats.values import Values, as_columns, as_list, concatenate, take
 from idunno.inputs.common.rows import Array, Bad
 from idunno.ipc.control import Direct, Direction
+from idunno.jobs.datasets.notes import CountedNotes
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.jobs.pipeline import common_labels
 from idunno.models import options, results
@@ -56,6 +57,7 @@ class TaskRows:
         self.errors: dict[int, str] = {}
         self.versions = np.zeros(self.count, np.int64)  # of the last model that each row went to
         self._is_good = np.ones(self.count, bool)
+        self._notes: CountedNotes = []
         self._kept: list[Block] = []
 
     def good(self, rows: Array) -> Array:
@@ -79,7 +81,7 @@ class TaskRows:
         with TaskOutput(request.out_path, inline=0) as out:
             for content in self._stored(blocks) if request.split is None else self._part(request.split, blocks):
                 out.write(content)
-        return replace(done, size=out.size)
+        return replace(done, size=out.size, notes=self._notes)
 
     def _blocks(self, outputs: StageOutputs) -> Blocks:
         first = 0
@@ -118,6 +120,7 @@ class TaskRows:
             yield from encoder.add(at, ids, found, kept, self.versions[at : at + block.count])
         yield from encoder.finish()
         encoder.check_some_fit(self.count)
+        self._notes = encoder.notes.counted()
 
 
 def _as_result(values: Values) -> Values:

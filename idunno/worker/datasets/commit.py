@@ -25,16 +25,20 @@ from idunno.worker.storage import stored_files
 
 async def commit_run(run: Run) -> CommitDataset:
     offload, job = run.runs.offload, run.record.job
-    await run.runs.confirm(run.lease)  # so that this node has the outcome of every split
+    dataset = (await run.runs.confirm(run.lease)).dataset  # so that this node has the outcome of every split
+    assert dataset is not None
     outcomes, output = await run.runs.outcomes(run.record), await _settled_output(run)
     planned = await _planned_manifest(run)
-    manifest = await offload(lambda: outcome.verified(manifests.with_outcomes(planned, outcomes), output))
+    manifest = await offload(
+        lambda: outcome.verified(manifests.with_outcomes(planned, outcomes, dataset.notes), output)
+    )
     failed, deleted = await offload(lambda: outcome.failed_files(manifest)), list[Entry]()
     # Readers see the reasons of all jobs, and a file's error may quote its data.
     error = f"{len(failed):,} of the input's files failed: `idunno results {job}` names them" if failed else ""
+    error = error or await offload(lambda: outcome.excess_errors(manifest, run.spec))
     try:
         await offload(lambda: manifests.check_owns(manifest, run.spec.output, output.values()))
-        manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys())
+        manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys(), has_failed=bool(error))
     except InvalidArgument as refusal:
         error = error or str(refusal)
     if error and SUCCESS in output:  # of an earlier attempt, or of a worker that was frozen
@@ -47,6 +51,7 @@ async def commit_run(run: Run) -> CommitDataset:
             await run.output.withdraw(marker)
             raise Conflict(f"another run has begun to write {run.spec.output}")
     report = outcome.report_of(msgspec.json.decode(run.dataset.report, type=DatasetReport), failed, deleted)
+    report = await offload(lambda: outcome.with_notes(report, manifest, run.spec))
     return CommitDataset(job, run.node, run.lease.task, msgspec.json.encode(report), error)
 
 
@@ -91,10 +96,10 @@ async def _planned_manifest(run: Run) -> Manifest:
 
 
 async def _delete_obsolete(
-    run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str]
+    run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str], *, has_failed: bool
 ) -> tuple[Manifest, list[Entry]]:
     """After a failure, only what would leave the rows of a scored file there twice."""
-    obsolete = outcome.obsolete_parts(manifest, run.selection, delete=run.spec.delete and not failed)
+    obsolete = outcome.obsolete_parts(manifest, run.selection, delete=run.spec.delete and not has_failed)
     obsolete = [part for part in obsolete if failed.isdisjoint(file.name for file in part.inputs)]
     await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
     files = [output[name] for name in (*manifest.removed, *(part.name for part in obsolete)) if name in output]

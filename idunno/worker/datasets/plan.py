@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import manifest as manifests
+from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.delta import has_log
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
@@ -76,6 +77,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         is_fixed=is_fixed,
         cost=cost,
         removed=last.removed if last else [],
+        notes=last.notes if last else {},
         parts=last.parts if last else [],
     )
     untouched = await offload(lambda: check_history(spec, last, manifest)) if last else ""
@@ -88,8 +90,14 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
     staged = await offload(lambda: manifests.staged_files(output.values()))
     is_complete = SUCCESS in output and last is not None and not last.plan
-    if spec.dry_run or (is_complete and not (plan.splits or plan.report.deleted or staged)):
+    if spec.dry_run:
         return done
+    if is_complete and plan.splits:
+        plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest)))
+    has_work = plan.splits or plan.report.deleted or plan.report.failed or staged
+    if is_complete and not has_work and not await offload(lambda: outcome.excess_errors(plan.manifest, spec)):
+        report = await offload(lambda: outcome.with_notes(plan.report, plan.manifest, spec))
+        return replace(done, report=msgspec.json.encode(report))
     await check_gone(run, planner.dropped)
     await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
     await _store(run, inputs, plan, output.get(MANIFEST), "" if is_fixed and is_complete else plan.part_to_check())
@@ -170,13 +178,13 @@ async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | No
     if last.input != run.spec.input.removesuffix("/"):
         raise InvalidArgument(f"{folder} has the results of another input, {last.input[:200]}: choose another output")
     await offload(lambda: manifests.check_owns(last, folder, output.values()))
-    record, outcomes = run.runs.coordinator.machine.ledger.find(last.job), None
+    record, outcomes, notes = run.runs.coordinator.machine.ledger.find(last.job), None, None
     if last.plan and record is not None and record.dataset is not None and record.dataset.output == folder:
         if record.discarded:
             return await offload(lambda: manifests.all_pending(last))
         if record.dataset.plan == last.plan:
-            outcomes = await run.runs.outcomes(record)
-    return await offload(lambda: manifests.with_outcomes(last, outcomes or {}))
+            outcomes, notes = await run.runs.outcomes(record), record.dataset.notes
+    return await offload(lambda: manifests.with_outcomes(last, outcomes or {}, notes))
 
 
 async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Entry]) -> dict[str, Layout | str]:

@@ -87,6 +87,8 @@ class ModelSession:
         """Run the rows, and search for those that kill the process. `row_s`: as in InputFile.
         `offset`: what the lease's numbers of poison rows exceed the request's by."""
         processes, rows = self._processes, range(request.first, request.last)
+        if self._state.lease.is_dataset and not request.only_timed:
+            request = replace(request, with_notes=True)
         processes.limit_s += min(CALLS_S, SLOWDOWN_MAX * row_s * self._state.times.queries)
         if plans.decode(request.plan).one_call:  # no row can be blamed, and its time predicts no other task's
             return await processes.run(request)

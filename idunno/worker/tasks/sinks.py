@@ -5,10 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from idunno.base.disk import Buffer, opened
+from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Receipt
 from idunno.ipc.control import TaskResult
+from idunno.jobs.datasets.notes import NOTES_SINCE, Notes, has_room
+from idunno.jobs.datasets.planning import EMPTIED
 from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, TASK_DONE, DatasetTaskDone, TaskDone
 from idunno.sdfs.client.file_client import Uploaded, source_of
 from idunno.sdfs.client.upload import Source
@@ -72,12 +75,18 @@ class DatasetParts:
     async def write(self, result: TaskResult) -> Report:
         run, path = self._run, self._state.out_path
         _, split = await run.split()
+        if split.had_rows and not result.done + result.errors:
+            raise InvalidArgument(EMPTIED)
         if not result.size:  # JSON Lines without a row
             await run.scratch.clear(path)
         version = await run.output.write_part(split.part, path, split.replaces)
-        receipt = Receipt(version, result.done + result.errors, result.errors)
+        notes, machine = Notes(), run.runs.coordinator.machine
+        notes.extend(result.notes if machine.roster.machine_version >= NOTES_SINCE else [])
+        known = run.dataset.notes
+        new = {cause: one for cause, one in notes.first.items() if cause not in known and has_room(known.values(), one)}
+        receipt = Receipt(version, result.done + result.errors, result.errors, notes.counts)
         done = CompleteSplit(run.lease.job, run.node, run.lease.task, receipt, split.files, split.rows, result.timing)
-        return DATASET_TASK_DONE, DatasetTaskDone(done), b""
+        return DATASET_TASK_DONE, DatasetTaskDone(replace(done, notes=new)), b""
 
     async def commit(self) -> Report:
         """Check the parts of all splits, and write the manifest."""

@@ -18,6 +18,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed, RowsInteract
 from idunno.base.latency import timing_of
 from idunno.ipc.control import Continue, Direct, Direction, FixOutputs, RowCount, Sample, Sampled, StepCall, TaskResult
 from idunno.jobs.cost import CALL_QUERIES, SAMPLE_ROWS, CostProbe
+from idunno.jobs.datasets.notes import Notes
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring, Types, options_of
 from idunno.jobs.pipeline import Pipeline, params_by_step
 from idunno.models import options, plans
@@ -200,7 +201,7 @@ class Stages:
         request: Direct | Continue = Direct(
             self._pipeline, self._signatures, rows.start, rows.stop, file.options, file.split, self._state.is_plan
         )
-        took_s, largest, last_step = 0.0, 0, -1
+        took_s, largest, last_step, notes = 0.0, 0, -1, Notes()
         out = local(self._state.out_path)
         async with AsyncExitStack() as files, context.directors.take(self._lease.job) as director:
 
@@ -228,11 +229,13 @@ class Stages:
                         call, StepInput(written, call.rows), range(call.rows), out, rows.start
                     )
                 took_s += call_s
+                notes.extend(output.notes, f"{self._pipeline.steps[call.step].name}: ")
                 largest = max(largest, output.size)
                 request = Continue("", output.content) if output.content else Continue(await set_aside())
         timing = timing_of([(round(took_s * 1e6 / len(rows)), len(rows))] if rows else [])
         result = TaskResult(len(rows) - direction.errors, direction.errors, direction.size, timing)
-        return PassResult(result, direction, largest)
+        notes.extend(direction.notes)
+        return PassResult(replace(result, notes=notes.counted()), direction, largest)
 
     async def _call(
         self, call: StepCall, source: StepInput, rows: range, out: str, offset: int = 0

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.records import Receipt, Record
+from idunno.jobs.datasets.notes import Note
 
 
 class SubmitDataset(Record, frozen=True, tag="submit-dataset"):
@@ -35,6 +38,7 @@ class CompleteSplit(Record, frozen=True, tag="complete-split"):
     files: int  # that end with this split
     expected_rows: int  # its share of the plan's estimate
     timing: Timing
+    notes: dict[str, Note] = msgspec.field(default_factory=dict)  # those of the receipt's causes that the run lacks
 
 
 class CommitDataset(Record, frozen=True, tag="commit-dataset"):

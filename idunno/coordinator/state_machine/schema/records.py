@@ -15,6 +15,7 @@ import msgspec
 from idunno.base.compat import is_worker_lost
 from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
+from idunno.jobs.datasets.notes import Note
 from idunno.jobs.datasets.spec import Receipt as Receipt
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
@@ -328,6 +329,7 @@ class DatasetRun(Record, frozen=True):
     row_errors: int = 0
     given_up: int = 0  # splits that have used up their attempts since the last success
     report: bytes = b""  # a DatasetReport
+    notes: dict[str, Note] = {}  # by cause, until the manifest has them; written from state machine version 8 on
 
 
 class JobRecord(Record, frozen=True):

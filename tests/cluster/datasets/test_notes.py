@@ -1,0 +1,88 @@
+"""What later nights say about their files: notes, row errors and emptied inputs."""
+
+from __future__ import annotations
+
+import gzip
+
+import joblib
+import pandas as pd
+import pytest
+from sklearn.compose import make_column_transformer
+from sklearn.linear_model import LinearRegression
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import OneHotEncoder
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module")
+def plans(located):
+    client, root = located
+    steps = make_column_transformer((OneHotEncoder(handle_unknown="ignore"), ["plan"]), remainder="passthrough")
+    known = pd.DataFrame({"x": [1.0, 2.0], "plan": ["free", "paid"]})
+    (root / "plans").mkdir()
+    (root / "plans/requirements.txt").touch()
+    joblib.dump(make_pipeline(steps, LinearRegression()).fit(known, [1, 2]), root / "plans/model.joblib")
+    client.deploy("plans", root / "plans")
+
+
+@pytest.mark.parametrize("model", ["plans"])
+def test_late_categories_and_escaped_cells_of_a_later_night_are_counted(lake, plans, model):
+    def night(name, cells, key="a"):
+        lake.put(name, {"id": key, "x": 1.0, "plan": cells})
+        return lake.run(model, keep="id", format="csv").notes
+
+    assert not night("a.parquet", ["free", "paid"])
+    lake.put("b.parquet", {"id": "a", "x": 1.0, "plan": ["free"] * 40_000 + ["gold"] * 5})
+    new, escaped = night("c.parquet", ["tier; 1", "free"], "@shop")
+    assert (new.count, new.examples, new.is_warning) == (6, ["b.parquet", "c.parquet"], True)
+    assert (escaped.count, escaped.is_warning, "--no-escape-formulas" in escaped.text) == (2, False, True)
+    assert lake.run(model, keep="id", format="csv").notes == [new, escaped]
+    assert not night("d.parquet", ["free"])
+    assert lake.manifest()["notes"].keys() == {new.cause, escaped.cause}
+
+
+def test_too_many_errors_of_one_night_fail_every_run_until_they_are_corrected(lake):
+    lake.put("a.csv", {"x": range(1000), "z": 0})
+    lake.run(max_errors=0)
+    lake.put("b.csv", b"x,z\n1,0\noops,0\n3,0\n4,0\n")
+    for limit in ("10%", "10%", 0):
+        report = lake.run(max_errors=limit, state="failed")
+        assert (report.row_errors, report.notes[0].examples, "_SUCCESS" in lake.files()) == (1, ["b.csv"], False)
+    lake.run(max_errors="25%")
+    lake.run(max_errors=0, state="failed")
+    lake.put("b.csv", {"x": [1, 2], "z": 0})
+    assert not lake.run(max_errors=0).notes
+    assert "_SUCCESS" in lake.files()
+
+
+@pytest.mark.parametrize(
+    ("suffix", "nothing"),
+    [("csv", b""), ("csv", b"x,z\n"), ("csv.gz", gzip.compress(b"", mtime=0)), ("parquet", {"x": [], "z": []})],
+    ids=["no bytes", "header", "gzip", "footer"],
+)
+def test_an_emptied_table_keeps_its_results_until_it_is_deleted(lake, suffix, nothing):
+    lake.put(f"always-empty.{suffix}", nothing)
+    for name in "ab":
+        lake.put(f"{name}.{suffix}", {"x": range(4), "z": 0})
+    lake.run(batch_size=2)
+    lake.put(f"b.{suffix}", nothing)
+    for options in ({}, {"batch_size": 1}, {"all": True}):
+        assert [one.file for one in lake.run(state="failed", **options).failed_files] == [f"b.{suffix}"]
+        assert len(lake.table()) == 8
+    (lake.input / f"b.{suffix}").unlink()
+    lake.run()
+    assert len(lake.table()) == 4
+
+
+def test_an_emptied_file_of_a_group_keeps_its_row_until_it_is_restored(lake):
+    for name in "ab":
+        lake.put(f"{name}.txt", b"text")
+    lake.run("length")
+    before = lake.table()
+    lake.put("b.txt", b"")
+    for _ in range(2):
+        assert "b.txt" in lake.run("length", state="failed").failed_files[0].error
+        assert lake.table().equals(before)
+    lake.put("b.txt", b"back")
+    lake.run("length")
