@@ -2,6 +2,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime, time, timedelta
 from functools import lru_cache
 from typing import Final
@@ -92,3 +94,17 @@ def _next(text: str, now: datetime) -> datetime:
         raise ValueError(
             f"{text[:40]!r} is not a time: write 18:00 or 2026-12-24 08:00, or how long from now: 30m, 2h"
         ) from None
+
+
+@contextmanager
+def python_times() -> Iterator[None]:
+    """A conversion of Arrow's values, in which a time that Python lacks is an InvalidArgument."""
+    try:
+        yield
+    except (OverflowError, ValueError) as error:
+        if isinstance(error, ValueError) and not str(error).startswith("year "):
+            raise
+        raise InvalidArgument(
+            "the input has a date or time outside the years 1 to 9999, which Python cannot hold: correct it, or write "
+            "that column as text"
+        ) from error

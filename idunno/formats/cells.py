@@ -9,6 +9,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from idunno.base.times import python_times
 from idunno.formats import arrow_arrays
 from idunno.formats.outputs import as_text
 
@@ -41,7 +42,8 @@ def to_text(column: Any) -> Any:
     has_text = types.is_timestamp(kind) or types.is_date(kind) or types.is_time(kind) or types.is_boolean(kind)
     if has_text or is_text(kind) or is_number(kind) or types.is_null(kind):
         return column.cast(pa.string())
-    return pa.array([_cell_text(cell) for cell in column.to_pylist()], pa.string())
+    with python_times():
+        return pa.array([_cell_text(cell) for cell in column.to_pylist()], pa.string())
 
 
 def _cell_text(cell: object) -> str | None:

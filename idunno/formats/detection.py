@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import IO, Final
+
+from idunno.base.errors import InvalidArgument
 
 SUFFIXES: Final = {
     ".zip": "zip",
@@ -28,6 +32,13 @@ SUFFIXES: Final = {
 }
 GZIP_SUFFIX: Final = ".gz"
 """May follow the suffix of a table."""
+ZSTD_SUFFIXES: Final = (".zst", ".zstd")
+"""May follow the suffix of a text file."""
+KNOWN_SUFFIXES: Final = f"{', '.join(SUFFIXES)}, a table also with .gz, and text with .zst"
+GZIP: Final = b"\x1f\x8b"
+ZSTD: Final = (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18")
+"""The start of a frame, and of the skippable one that pzstd writes before it."""
+ZSTD_BLOCK_BYTES: Final = 128 * 1024
 HEAD_BYTES: Final = 512
 """The bytes that determine the format: a tar archive's magic is at byte 257."""
 ARROW_STREAM: Final = b"\xff\xff\xff\xff"
@@ -38,6 +49,7 @@ _MAGIC: Final = (
     (b"PK\x05\x06", "zip"),  # an empty zip
     (b"\x93NUMPY", "npy"),
     (b"PAR1", "parquet"),
+    (b"PARE", "parquet"),  # with an encrypted footer
     (b"ARROW1", "arrow"),
     (ARROW_STREAM, "arrow"),
     (b"\xd0\xcf\x11\xe0", "sheet"),  # .xls
@@ -55,6 +67,9 @@ _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f]")
 def kind_of_name(name: str) -> str | None:
     """The kind that the suffix of `name` stands for; None if it is not known."""
     lower = name.lower()
+    if lower.endswith(ZSTD_SUFFIXES):
+        inner = kind_of_name(lower.rpartition(".")[0])
+        return inner if inner in ("csv", "json", "jsonl") else None
     plain = lower.removesuffix(GZIP_SUFFIX)
     kind = next((kind for suffix, kind in SUFFIXES.items() if plain.endswith(suffix)), None)
     return None if kind == "image" and plain != lower else kind
@@ -88,3 +103,24 @@ def kind_of_bytes(head: bytes) -> str | None:
     if head[4:8] == b"ftyp" and head[8:12] in (b"heic", b"heix", b"mif1", b"avif"):
         return "image"
     return next((kind for magic, kind in _MAGIC if head.startswith(magic)), None)
+
+
+def check_not_orc(name: str, head: bytes = b"") -> None:
+    """Raises InvalidArgument if a file's name or first bytes are those of ORC."""
+    if name.lower().endswith(".orc") or (head.startswith(b"ORC") and not is_text(head)):
+        raise InvalidArgument(f"{name} is an ORC file, which is not supported: write the table as Parquet")
+
+
+def zstd_pieces(file: IO[bytes], size: int = ZSTD_BLOCK_BYTES) -> Iterator[bytes]:
+    """The content of all frames, `size` bytes at a time. Raises EOFError if they are damaged."""
+    import pyarrow
+
+    borrowed = SimpleNamespace(read=file.read, closed=False, close=lambda: None)  # pyarrow closes what it gets
+    try:
+        with pyarrow.CompressedInputStream(pyarrow.PythonFile(borrowed, "r"), "zstd") as stream:
+            while piece := stream.read(size):
+                yield piece
+    except OSError as error:
+        if error.errno:  # the disk's error, not the codec's
+            raise
+        raise EOFError(str(error)) from error

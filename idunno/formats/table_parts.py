@@ -5,6 +5,7 @@
 # Rule 2: the order depends only on the names.
 from __future__ import annotations
 
+import io
 import re
 import zlib
 from collections import defaultdict
@@ -16,7 +17,16 @@ from urllib.parse import unquote
 import msgspec
 
 from idunno.base.errors import InvalidArgument, NotReady
-from idunno.formats.detection import SUFFIXES, kind_of_bytes, kind_of_name
+from idunno.formats.detection import (
+    GZIP,
+    KNOWN_SUFFIXES,
+    ZSTD,
+    ZSTD_BLOCK_BYTES,
+    check_not_orc,
+    kind_of_bytes,
+    kind_of_name,
+    zstd_pieces,
+)
 from idunno.models.columns import listed
 
 
@@ -33,6 +43,8 @@ class TypedText(msgspec.Struct, frozen=True):
 Value: TypeAlias = bool | int | float | str | TypedText | None
 
 NULL: Final = "__HIVE_DEFAULT_PARTITION__"
+PACKED_HEAD_BYTES: Final = ZSTD_BLOCK_BYTES + 4096
+"""Enough to recognise a compressed format: zstd decodes only whole blocks."""
 _LOGGED: Final = {
     "Delta Lake": re.compile(r"(^|/)_delta_log/"),
     "Hudi": re.compile(r"(^|/)\.hoodie/"),
@@ -144,19 +156,20 @@ def _type_of(values: Sequence[str]) -> type:
     return float if all(map(_DECIMAL.fullmatch, values)) else str
 
 
-def kind_of_head(head: bytes) -> str | None:
-    """For an object without a known suffix, as Athena and Firehose write them."""
+def kind_of_head(name: str, head: bytes) -> str | None:
+    """For an object without a known suffix, as Athena and Firehose write them. Raises
+    InvalidArgument for ORC."""
+    check_not_orc(name, head)
     try:
-        inner = zlib.decompressobj(wbits=31).decompress(head, len(head)) if head.startswith(b"\x1f\x8b") else head
-    except zlib.error:
+        inner = zlib.decompressobj(wbits=31).decompress(head, len(head)) if head.startswith(GZIP) else head
+        inner = next(zstd_pieces(io.BytesIO(head), 2), b"") if head.startswith(ZSTD) else inner
+    except (zlib.error, EOFError):
         return None
     return kind_of_bytes(head) or ("jsonl" if inner.startswith(b'{"') else None)
 
 
 def unknown_format(name: str) -> InvalidArgument:
-    return InvalidArgument(
-        f"{name} is not an input that this version reads: use {', '.join(SUFFIXES)}, a table also with .gz"
-    )
+    return InvalidArgument(f"{name} is not an input that this version reads: use {KNOWN_SUFFIXES}")
 
 
 def common_kind(url: str, kinds: Mapping[str, str]) -> str:
@@ -183,7 +196,7 @@ def parts_of(url: str, folder: Path, names: Sequence[str]) -> list[Part]:
 
 def _kind(path: Path) -> str:
     with path.open("rb") as file:
-        kind = kind_of_name(path.name) or kind_of_head(file.read(4096))
+        kind = kind_of_name(path.name) or kind_of_head(str(path), file.read(PACKED_HEAD_BYTES))
     if kind is None:
         raise unknown_format(str(path))
     return kind

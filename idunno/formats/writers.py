@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from idunno.base.errors import Cancelled, InvalidArgument, TooLarge
 from idunno.base.tasks import stop_if_cancelled
+from idunno.base.times import python_times
 from idunno.formats import arrow_arrays, cells
 
 GROUP_BYTES: Final = 16 * 1024 * 1024
@@ -267,7 +268,8 @@ def _sheet_values(column: pa.Array) -> list[Any]:
         column = column.cast(pa.string()).cast(pa.float64())
     is_date = pa.types.is_date(kind) or (pa.types.is_timestamp(kind) and kind.tz is None)
     is_native = is_date or cells.is_number(kind) or pa.types.is_boolean(kind)
-    return list((column if is_native else cells.to_text(column)).to_pylist())
+    with python_times():
+        return list((column if is_native else cells.to_text(column)).to_pylist())
 
 
 def _write_cells(sheet: Any, row: int, values: Iterable[Any], dates: dict[bool, Any]) -> None:

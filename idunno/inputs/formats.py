@@ -10,9 +10,8 @@ import platform
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from gzip import GzipFile
 from pathlib import Path
-from typing import IO, Final, NamedTuple, cast
+from typing import IO, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,14 +19,14 @@ from idunno.base.descriptors import closing_descriptor, write
 from idunno.base.errors import InvalidArgument
 from idunno.base.memory_files import memory_file
 from idunno.formats.archive_names import wanted as wanted_member
-from idunno.formats.detection import HEAD_BYTES, framing_fault, is_text, kind_of_bytes
+from idunno.formats.detection import GZIP, HEAD_BYTES, ZSTD, check_not_orc, framing_fault, is_text, kind_of_bytes
 from idunno.formats.members import RECORDINGS
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.arrays.blocks import BlockReader
 from idunno.inputs.common import decompression
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import Origin, Reader
+from idunno.inputs.common.rows import Origin, Reader, base_of
 from idunno.inputs.common.values import as_read
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.legacy import readers
@@ -42,7 +41,7 @@ from idunno.inputs.tables.sheets import Sheet
 from idunno.inputs.tables.typed import Typed
 from idunno.inputs.tensors.columns import Tensors
 from idunno.models import results
-from idunno.models.columns import MISSING_MARKERS
+from idunno.models.columns import MISSING_MARKERS, PANDAS_MARKERS
 from idunno.models.options import NO_OPTIONS, Options, split_kind
 from idunno.models.plans import Plan
 from idunno.models.signature import IMAGE, JSON, SPEECH, TEXT, Column, Signature, rules_of, takes_files, takes_frame
@@ -60,7 +59,6 @@ KINDS: Final = tuple(_LEGACY_READERS)
 _UNSUPPORTED_COMPRESSION: Final = {
     b"BZh": "bzip2",
     b"\xfd7zXZ": "xz",
-    b"\x28\xb5\x2f\xfd": "zstd",
     b"7z\xbc\xaf": "7-Zip",
     b"Rar!": "RAR",
 }
@@ -148,6 +146,9 @@ def _for_model(reader: Reader, source: _Input) -> Reader:
     if not is_table and (source.want.keep or source.want.keep_all or source.want.is_chosen):
         reader.close()
         raise NoNames
+    if source.want.header and not isinstance(base_of(reader), Delimited | Sheet):
+        reader.close()
+        raise InvalidArgument("--names is for delimited text and sheets, and the input is neither: leave it out")
     if takes_frame(source.signature) and not isinstance(reader, Typed):
         return Typed(reader, source.signature, Reading(), source.plan.schema)
     return Tensors(reader, source.signature) if isinstance(reader, RecordFile | Columnar) else reader
@@ -163,7 +164,8 @@ def _typed(source: _Input, table: Reader, names: Sequence[str]) -> Reader:
     """A text file or a sheet, whose strings may be numbers, for a model that takes any columns."""
     signature, verbatim = source.signature, category_columns(source.signature, names)
     is_pandas = signature.typed and takes_frame(signature)
-    reading = Reading(not signature.stepwise, MISSING_MARKERS if is_pandas else (), is_pandas, verbatim)
+    markers = PANDAS_MARKERS if signature.training is None else MISSING_MARKERS  # code may look for \N itself
+    reading = Reading(not signature.stepwise, markers if is_pandas else (), is_pandas, verbatim)
     signature = replace(signature, schema=(*(Column(name, TEXT) for name in verbatim), *signature.schema))
     return Typed(table, signature, reading, source.plan.schema, names)
 
@@ -194,8 +196,10 @@ def _format_of(head: bytes, hint: str) -> str:
     """A key of READERS. Raises InvalidArgument."""
     if found := kind_of_bytes(head):
         return found
-    if head.startswith(b"\x1f\x8b"):
+    if head.startswith(GZIP):
         return "gzip"
+    if head.startswith(ZSTD):
+        return "zstd"
     if not is_text(head):
         _reject_unsupported(head)
     if (head[:1], head[4:8]) == (b"\0", b"ftyp"):  # the image reader reports a video
@@ -205,6 +209,7 @@ def _format_of(head: bytes, hint: str) -> str:
 
 def _reject_unsupported(head: bytes) -> None:
     """Raises InvalidArgument for known binary formats that are not supported."""
+    check_not_orc("the input", head)
     if fault := framing_fault(head):
         raise InvalidArgument(fault)
     if head.startswith(b"FEA1"):
@@ -225,11 +230,19 @@ def _open_tar(source: _Input) -> Reader:
 
 
 def _open_gzip(source: _Input) -> Reader:
-    inner = cast(IO[bytes], GzipFile(fileobj=source.file, mode="rb"))
+    inner = decompression.decompressed(source.file)
     if kind_of_bytes(inner.read(HEAD_BYTES)) == "tar":
         return _open_tar(source)
     inner.seek(0)
     return _open_reader(source._replace(path=None, file=inner, depth=source.depth + 1))
+
+
+def _open_zstd(source: _Input) -> Reader:
+    inner = decompression.decompressed(source.file)
+    if _format_of(inner.read(HEAD_BYTES), "") != "text":
+        raise InvalidArgument("the input is compressed by zstd, which is read only for CSV and JSON: decompress it")
+    inner.seek(0)
+    return _open_text(source._replace(path=None, file=inner))
 
 
 def _open_columnar(source: _Input) -> Reader:
@@ -272,7 +285,8 @@ def _open_delimited(source: _Input, file: IO[bytes]) -> Reader:
     want, added = source.want, list[Constant]()
     is_untyped = source.signature.inputs[0].type == JSON
     if want.constants:
-        want, added = set_apart(want, next(filter(None, head_of_text(file)), []), is_untyped=is_untyped)
+        header = want.header or next(filter(None, head_of_text(file)), [])
+        want, added = set_apart(want, header, is_untyped=is_untyped)
     if is_untyped:
         want = infer_columns(head_of_text(file), want, source.signature)
         names = inserted(want.names, added, [constant.name for constant in added]) if want.names else []
@@ -330,6 +344,7 @@ READERS: Final[dict[str, Callable[[_Input], Reader]]] = {
     "tar": _open_tar,
     "text": _open_text,
     "zip": _open_zip,
+    "zstd": _open_zstd,
 }
 """By format. A new format needs a line here, and its magic bytes in formats/detection.py."""
 

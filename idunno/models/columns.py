@@ -48,9 +48,11 @@ def listed(names: Sequence[str], most: int = 5) -> str:
     return ", ".join(short if len(short) <= most else [*short[: most - 1], "...", short[-1]])
 
 
-MISSING_MARKERS: Final = frozenset(
+PANDAS_MARKERS: Final = frozenset(
     ("", "#N/A", "#N/A N/A", "#NA", "-NaN", "-nan", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null")
 )
 """The strings that pandas reads as missing values in a CSV file."""
+MISSING_MARKERS: Final = PANDAS_MARKERS | {"\\N"}
+"""With the null of Hive, MySQL and PostgreSQL."""
 IMPUTED_MARKERS: Final = frozenset(("missing", "Missing", "MISSING", "missing_value"))
 """Common fill values for missing strings in training data, including SimpleImputer's."""

@@ -37,6 +37,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     api: str = ""  # the endpoint of the OpenAI API that a request, or each line of a job, is for
     batch: BatchOptions | None = None
     typed: bool = False  # the outputs go to an application, and keep the types that JSON lacks
+    names: tuple[str, ...] = ()  # for jobs: the columns of a text file or sheet that has no header
 
     @property
     def keeps_columns(self) -> bool:
@@ -44,6 +45,15 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
 
 NO_OPTIONS: Final = Options()
+
+
+def checked_names(names: str | Sequence[str]) -> tuple[str, ...]:
+    """The value of `Options.names`. Raises InvalidArgument."""
+    names = (names,) if isinstance(names, str) else tuple(names)
+    # Numbers would not tell a header from a row.
+    if len(set(names)) < len(names) or not all(str(name).strip("0123456789. ") for name in names):
+        raise InvalidArgument("--names has an empty or repeated name, or a number: give each column a name of its own")
+    return names
 
 
 def typed_kind(kind: str, types: Sequence[str]) -> str:

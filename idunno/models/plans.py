@@ -26,6 +26,8 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     """Where each part begins, and where the last one ends."""
     shared: list[tuple[int, int]] | None = None
     """The byte ranges that every reader needs, such as a header. None: it needs all."""
+    late_fields: tuple[str, ...] = ()
+    """The needed fields of JSON Lines that the first rows lack."""
 
     def parts(self, first: int, last: int) -> range:
         """The parts with the rows [first, last)."""

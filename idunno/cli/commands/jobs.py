@@ -30,6 +30,7 @@ from idunno.cli.common.table_options import (
     format_option,
     formulas_option,
     keep_option,
+    names_option,
     output_option,
     param_option,
     table_option,
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
 @keep_option
 @click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
 @column_option
+@names_option
 @param_option
 @formulas_option
 @click.option("--no-wait", is_flag=True, help="Submit the job, and do not wait for it.")

@@ -57,6 +57,9 @@ column_option: Final = click.option("--column", default="", metavar="NAME", help
 keep_option: Final = click.option(
     "--keep", multiple=True, callback=_columns, metavar="COL[,COL]", help="Repeat these input columns in the table."
 )
+names_option: Final = click.option(
+    "--names", multiple=True, callback=_columns, metavar="COL[,COL]", help="The columns of CSV files without a header."
+)
 output_option: Final = click.option(
     "-o",
     "--output",

@@ -194,6 +194,7 @@ class Jobs(Base):
         keep: str | Sequence[str] = (),
         keep_all: bool = False,
         column: str = "",
+        names: Sequence[str] = (),
         params: Mapping[str, Any] | None = None,
         columnar: bool = False,
         query: str = "",
@@ -233,6 +234,7 @@ class Jobs(Base):
 
         `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat; `keep_all`
         keeps all. `column` is the one that a text model gets. `params` are passed to the model.
+        `names` are the columns of a text file or sheet that has no header.
         `columnar` stores the results as columns, from which a table is made several times faster;
         keeping columns implies it.
 
@@ -281,18 +283,20 @@ class Jobs(Base):
             if query:
                 raise InvalidArgument("a dataset job reads files, and no database: leave out `query` or `output`")
             dataset |= {"batch_size": batch_size, "keep": keep, "keep_all": keep_all, "column": column}
-            spec = datasets.spec_of(model, data, output, params=params, retain=retain, **dataset)
+            spec = datasets.spec_of(model, data, output, names=names, params=params, retain=retain, **dataset)
             await job_target(self, model, self._deadline())
             return Job(self, await datasets.start(self, spec))
         datasets.refuse_options(dataset)
         kept_ms = 0 if retain is None else age_ms(retain)
+        if names := options.checked_names(names):
+            await self._check_upgraded(8, "--names")
         if kept_ms:
             await self._check_upgraded(7, "a job's own retention")
         deadline = self._deadline(TRANSFER_S)
         kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
         if kept and keep_all:
             raise InvalidArgument("give either the columns to keep, or keep all")
-        chosen = Options(dict(params or {}), column, kept, keep_all, columnar or keep_all or bool(kept))
+        chosen = Options(dict(params or {}), column, kept, keep_all, columnar or keep_all or bool(kept), names=names)
         options.decode(options.encode(chosen))  # before the upload
         stored = stored_name(data)
         source: Path | Source | None = source_of(data, query=query, progress=received)

@@ -20,7 +20,7 @@ from typing import IO, Any, Final
 from idunno.base.errors import InvalidArgument
 from idunno.client.files.local_files import unchanged_check
 from idunno.formats.archive_names import PATHS_IN_COMMENTS, wanted
-from idunno.formats.detection import GZIP_SUFFIX, HEAD_BYTES, SUFFIXES, kind_of_bytes, kind_of_name
+from idunno.formats.detection import HEAD_BYTES, KNOWN_SUFFIXES, check_not_orc, kind_of_bytes, kind_of_name
 
 STORED: Final = ("sdfs:", "idunno://")
 
@@ -32,8 +32,9 @@ def kind_of_file(path: Path) -> str:
     """The kind of a local file. Raises InvalidArgument, OSError."""
     kind = kind_of_name(path.name) or _kind_inside(path)
     if kind is None:
+        check_not_orc(str(path))
         raise InvalidArgument(
-            f"{path} is not an input that this version reads: use {_known()}, or a folder of such images; if it is a table "
+            f"{path} is not an input that this version reads: use {KNOWN_SUFFIXES}, or a folder of such images; if it is a table "
             "in a text file, rename it to .csv"
         )
     return kind
@@ -54,12 +55,9 @@ def kind_of_stored(name: str) -> str:
     """The kind of a file in SDFS, by its name alone. Raises InvalidArgument."""
     kind = kind_of_name(name)
     if kind is None:
-        raise InvalidArgument(f"sdfs:{name} has an unknown input format: its name must end in one of {_known()}")
+        check_not_orc(f"sdfs:{name}")
+        raise InvalidArgument(f"sdfs:{name} has an unknown input format: its name must end in one of {KNOWN_SUFFIXES}")
     return kind
-
-
-def _known() -> str:
-    return f"{', '.join(SUFFIXES)}, a table also with {GZIP_SUFFIX}"
 
 
 def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
@@ -100,7 +98,7 @@ def _check_images(folder: Path, paths: Sequence[Path]) -> None:
     inputs = [path for path, kind in kinds if kind is not None]
     if not inputs:
         raise InvalidArgument(
-            f"{folder} contains no images, only {paths[0].name}: give a folder of images, or use {_known()}"
+            f"{folder} contains no images, only {paths[0].name}: give a folder of images, or use {KNOWN_SUFFIXES}"
         )
     if len(inputs) > 1 and all(path.name.lower().endswith(".txt") for path in inputs):
         raise InvalidArgument(

@@ -270,6 +270,8 @@ def _common_type(one: pa.DataType | None, other: pa.DataType | None) -> pa.DataT
     """The type of a column that has these two in different blocks, as in JSON. None means text."""
     if one is None or other is None:
         return None
+    if {one, other} == {pa.timestamp("ns"), pa.timestamp("us")}:  # INT96, with the year 9999 in some blocks
+        return pa.timestamp("us")
     return other if pa.types.is_null(one) else one if pa.types.is_null(other) or one == other else None
 
 
@@ -279,5 +281,7 @@ def _converted(column: pa.Array, kind: pa.DataType) -> pa.Array:
         return column
     if column.null_count == len(column):
         return pa.nulls(len(column), kind)
+    if pa.types.is_timestamp(kind):
+        return column.cast(kind, safe=False)
     text = cells.to_text(column)
     return text if kind == pa.string() else cells.without_blanks(text).cast(kind)

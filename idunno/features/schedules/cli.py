@@ -11,7 +11,7 @@ from idunno.cli.common import render
 from idunno.cli.common.job_summary import retain_option
 from idunno.cli.common.options import BATCH, MODEL, TEXT, Section, group, stated
 from idunno.cli.common.running import note, result, work
-from idunno.cli.common.table_options import column_option, formulas_option, keep_option, param_option
+from idunno.cli.common.table_options import column_option, formulas_option, keep_option, names_option, param_option
 from idunno.features.datasets import cli as datasets
 
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ def schedule() -> None:
 @keep_option
 @click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
 @column_option
+@names_option
 @param_option
 @formulas_option
 @retain_option

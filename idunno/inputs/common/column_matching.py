@@ -46,6 +46,8 @@ class ColumnSpec:
     is_untyped: bool = False  # the cells stay strings, and `text_mask` is a guess from the first rows
     constants: tuple[tuple[str, Value], ...] = ()  # more columns, unless the file has them: those of its folders
     columnar: Callable[..., Reader] | None = None  # opens a Parquet file in place of Columnar
+    header: tuple[str, ...] = ()  # the columns of a table that does not name them
+    is_sparse: bool = False  # it is a part of a table, so JSON may lack a field in all its rows
 
     @property
     def is_one_text(self) -> bool:
@@ -75,7 +77,16 @@ def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSp
         names, width, is_nested = (options.column,), 1, False
     inputs = tuple(spec.name for spec in specs)
     return ColumnSpec(
-        model, inputs, width, text_mask, names, is_nested, options.keep, options.keep_all, bool(options.column)
+        model,
+        inputs,
+        width,
+        text_mask,
+        names,
+        is_nested,
+        options.keep,
+        options.keep_all,
+        bool(options.column),
+        header=options.names,
     )
 
 
@@ -215,6 +226,11 @@ def _index_by(header: Sequence[str], key: Callable[[str], str]) -> dict[str, lis
         if key(name):
             found.setdefault(key(name), []).append(index)
     return found
+
+
+def has_all_names(record: Sequence[str], names: Sequence[str]) -> bool:
+    """Whether a record has all these names, in any order."""
+    return set(map(fold_name, names)) <= set(map(fold_name, record))
 
 
 def has_expected_name(names: Sequence[str], want: ColumnSpec) -> bool:

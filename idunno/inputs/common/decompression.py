@@ -7,11 +7,12 @@ import codecs
 import io
 import zipfile
 import zlib
-from collections.abc import Callable
-from gzip import BadGzipFile
-from typing import IO, Final, TypeAlias, cast
+from collections.abc import Callable, Iterator
+from gzip import BadGzipFile, GzipFile
+from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
+from idunno.formats.detection import GZIP, ZSTD, zstd_pieces
 
 DOCUMENT_BYTES_MAX: Final = 256 * 1024 * 1024
 """The size limit of a file that must be in memory as a whole."""
@@ -26,9 +27,6 @@ DAMAGE_ERRORS: Final = (BadGzipFile, zlib.error, EOFError, zipfile.BadZipFile, N
 """Raised for truncated or damaged compressed files, also in mid-stream."""
 _SAMPLE: Final = 64 * 1024
 
-Converter: TypeAlias = Callable[[bytes, bool], bytes]
-"""Converts a chunk; the flag marks the last one."""
-
 
 def read_all(file: IO[bytes], what: str, instead: str) -> bytes:
     """The rest of a file. Raises InvalidArgument if it is too large."""
@@ -36,6 +34,15 @@ def read_all(file: IO[bytes], what: str, instead: str) -> bytes:
     if len(content) > DOCUMENT_BYTES_MAX:
         raise InvalidArgument(f"the {what} has more than {DOCUMENT_BYTES_MAX >> 20} MiB: {instead}")
     return content
+
+
+def decompressed(file: IO[bytes]) -> IO[bytes]:
+    """The content of a gzip or zstd file; any other file as it is."""
+    magic = file.read(4)
+    file.seek(0)
+    if magic.startswith(GZIP):
+        return cast(IO[bytes], GzipFile(fileobj=file, mode="rb"))
+    return _converted(file, lambda: zstd_pieces(file)) if magic in ZSTD else file
 
 
 def text(file: IO[bytes]) -> IO[bytes]:
@@ -52,38 +59,37 @@ def text(file: IO[bytes]) -> IO[bytes]:
         if pairs and sample[odd::2].count(0) * 2 > pairs and not sample[1 - odd :: 2].count(0):
             return _recode(file, encoding)
     if b"\r" in sample and b"\n" not in sample:
-        return _converted(file, lambda: lambda piece, last: piece.replace(b"\r", b"\n"))
+        return _converted(file, lambda: (piece.replace(b"\r", b"\n") for piece in _pieces(file)))
     return file
 
 
+def _pieces(file: IO[bytes]) -> Iterator[bytes]:
+    return iter(lambda: file.read(_SAMPLE), b"")
+
+
 def _recode(file: IO[bytes], encoding: str) -> IO[bytes]:
-    def make() -> Converter:
-        decoder = codecs.getincrementaldecoder(encoding)()
-
-        def convert(piece: bytes, last: bool) -> bytes:
-            try:
-                return decoder.decode(piece, last).encode()
-            except UnicodeError as error:
-                raise InvalidArgument(f"the input is not valid {encoding.upper()}: {error}") from error
-
-        return convert
+    def make() -> Iterator[bytes]:
+        try:
+            yield from map(str.encode, codecs.iterdecode(_pieces(file), encoding))
+        except UnicodeError as error:
+            raise InvalidArgument(f"the input is not valid {encoding.upper()}: {error}") from error
 
     return _converted(file, make)
 
 
-def _converted(file: IO[bytes], make: Callable[[], Converter]) -> IO[bytes]:
+def _converted(file: IO[bytes], make: Callable[[], Iterator[bytes]]) -> IO[bytes]:
     return cast(IO[bytes], io.BufferedReader(_Converted(file, make), _SAMPLE))
 
 
 class _Converted(io.RawIOBase):
-    def __init__(self, file: IO[bytes], make: Callable[[], Converter]) -> None:
+    def __init__(self, file: IO[bytes], make: Callable[[], Iterator[bytes]]) -> None:
         self._file, self._start, self._make = file, file.tell(), make
         self._restart()
 
     def _restart(self) -> None:
         self._file.seek(self._start)
-        self._convert = self._make()
-        self._at, self._rest, self._ended = 0, b"", False
+        self._pieces, self._at, self._rest = self._make(), 0, b""
+        self._error: Exception | None = None
 
     def readable(self) -> bool:
         return True
@@ -93,10 +99,13 @@ class _Converted(io.RawIOBase):
 
     def readinto(self, buffer: object) -> int:
         view = memoryview(buffer)  # type: ignore[arg-type]
-        while not self._rest and not self._ended:
-            piece = self._file.read(_SAMPLE)
-            self._ended = not piece
-            self._rest = self._convert(piece, self._ended)
+        if self._error is not None:  # a generator that has failed looks like the file's end
+            raise self._error
+        try:
+            self._rest = self._rest or next(self._pieces, b"")
+        except Exception as error:
+            self._error = error
+            raise
         size = min(len(view), len(self._rest))
         view[:size] = self._rest[:size]
         self._rest = self._rest[size:]

@@ -38,6 +38,19 @@ def sample_indices(count: int) -> range:
     return range(0, count, -(-count // CHECK_ROWS))
 
 
+def in_one_unit(tables: list[Any]) -> list[Any]:
+    """Arrow tables or batches, in which a column has microseconds if it has them in any. Spark's
+    INT96 is read so in the row groups that have a year such as 9999."""
+    import pyarrow
+
+    if all(table.schema == tables[0].schema for table in tables[1:]):
+        return tables
+    coarse = {one.name: one for table in tables for one in table.schema if getattr(one.type, "unit", "") == "us"}
+    return [
+        table.cast(pyarrow.schema(coarse.get(one.name, one) for one in table.schema), safe=False) for table in tables
+    ]
+
+
 class NoRows(InvalidArgument):
     """The input is a valid table, but empty."""
 
@@ -115,7 +128,7 @@ class Chunk:
         if chunks[0].kept is not None:
             import pyarrow
 
-            kept = pyarrow.concat_tables([chunk.kept for chunk in chunks], promote_options="permissive")
+            kept = pyarrow.concat_tables(in_one_unit([chunk.kept for chunk in chunks]), promote_options="permissive")
         if isinstance(head, range) and isinstance(tail, range):
             return Chunk(range(head.start, tail.stop), (), kept)
         return Chunk([name for chunk in chunks for name in chunk.ids], (), kept)

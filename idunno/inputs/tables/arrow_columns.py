@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec.structs import replace
 
+from idunno.base.times import python_times
 from idunno.inputs.tables.frames import values_of
 from idunno.inputs.tables.plain_text import NULLS
 from idunno.inputs.tables.schemas import EXACT, Evidence, dtype_of, parsed
@@ -118,7 +119,8 @@ def native_columns(table: Any, columns: list[Column], *, as_values: bool) -> dic
     makes of their Python values instead, as versions expect that an earlier release deployed."""
     import pandas
 
-    frame = pandas.DataFrame(table.to_pydict()) if as_values else table.to_pandas(use_threads=False)
+    with python_times():
+        frame = pandas.DataFrame(table.to_pydict()) if as_values else table.to_pandas(use_threads=False)
     found: dict[str | int, Any] = {}
     for position, column in enumerate(columns):
         series = frame.iloc[:, position]

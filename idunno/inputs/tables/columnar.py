@@ -10,12 +10,15 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.times import python_times
 from idunno.formats.detection import ARROW_STREAM, HEAD_BYTES
-from idunno.inputs.common.column_matching import ColumnSpec, match_columns
+from idunno.formats.parquet_files import ICEBERG_NOTE, check_not_encrypted, is_signed, looks_like_iceberg, open_parquet
+from idunno.inputs.common.column_matching import ColumnSpec, has_expected_name, match_columns
 from idunno.inputs.common.rows import (
     CELLS_AT_ONCE,
     EXPANSION_BYTES_MAX,
@@ -24,14 +27,16 @@ from idunno.inputs.common.rows import (
     Chunk,
     NoRows,
     Reader,
+    in_one_unit,
     sample_indices,
 )
 from idunno.inputs.tables.constants import scalar_of
 from idunno.inputs.tables.objects import Objects
-from idunno.inputs.tables.row_groups import BATCH_ROWS, BUFFER_BYTES, batches_of_group
+from idunno.inputs.tables.row_groups import BATCH_ROWS, batches_of_group, leaves_of
 from idunno.models.plans import Index, Plan
 from idunno.models.signature import TEXT, Signature, takes_frame, takes_raw
 
+SPARK_VECTOR: Final = ("type", "size", "indices", "values")
 WRONG_PYARROW: Final = (
     "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"
 )
@@ -52,7 +57,7 @@ class Columnar(Reader):
         magic = file.read(6)
         file.seek(start)
         with self._input_errors():
-            if magic.startswith(b"PAR1"):
+            if magic.startswith(b"PAR"):
                 schema, sizes = self._open_parquet()
             else:
                 self._parquet: Any = None
@@ -79,7 +84,11 @@ class Columnar(Reader):
         self.convert: Callable[[Any], Any] = lambda table: table
         """Applied to each Arrow table with the model's columns."""
         nested = {field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in index}
-        self._objects = Objects([{name: [] if nested[name] else 0 for name in nested}], signature, want)
+        if not takes_raw(signature):
+            _check_no_vector(schema, want)
+        self._objects = Objects(
+            [{name: [] if nested[name] else 0 for name in nested}], signature, replace(want, is_sparse=False)
+        )
         self.used, self._kept, self.note = list(self._objects.keys), list(self._objects.kept), self._objects.note
         if takes_frame(signature) and want.names:
             self.used = [self.used[index] for index in match_columns(self.used, want).indices]
@@ -88,6 +97,11 @@ class Columnar(Reader):
         self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self.used)))
         self._has_text = any(spec.type == TEXT for spec in signature.inputs)
         self._columns = [name for name in dict.fromkeys([*self.used, *self._kept]) if name not in self._constants]
+        if self._parquet is not None:
+            with self._input_errors():
+                check_not_encrypted(file, self._parquet, self._stored_columns())
+            if want.columnar is None and looks_like_iceberg(self._parquet):  # Delta Lake has field ids too
+                self.note = "; ".join(filter(None, (ICEBERG_NOTE, self.note)))
         self._decoded: tuple[int, list[Any]] = (0, [])  # the batches that were read last, and their first row
         self._later: Iterator[Any] | None = None  # those after them
         is_scanned = takes_frame(signature) and self._parquet is not None and self.count() > BATCH_ROWS
@@ -96,9 +110,7 @@ class Columnar(Reader):
 
     def _open_parquet(self) -> tuple[Any, list[int]]:
         """The schema, and the rows of each group."""
-        import pyarrow.parquet
-
-        self._parquet = pyarrow.parquet.ParquetFile(self._file, buffer_size=BUFFER_BYTES, pre_buffer=False)
+        self._parquet = open_parquet(self._file)
         metadata = self._parquet.metadata
         return self._parquet.schema_arrow, [metadata.row_group(at).num_rows for at in range(metadata.num_row_groups)]
 
@@ -120,7 +132,7 @@ class Columnar(Reader):
         return self._starts[-1]
 
     def plan(self) -> Plan:
-        if self._parquet is None or isinstance(self._file, io.BytesIO):
+        if self._parquet is None or isinstance(self._file, io.BytesIO) or is_signed(self._file, self._parquet):
             return Plan()
         metadata, size = self._parquet.metadata, self._file.seek(0, io.SEEK_END)
         footer = size - metadata.serialized_size - 8
@@ -140,8 +152,7 @@ class Columnar(Reader):
     def row_groups(self) -> Iterator[tuple[range, Iterator[Any]]]:
         """The rows of each group of a Parquet file, and the metadata of the column chunks that are
         read."""
-        names, metadata = set(self._stored_columns()), self._parquet.metadata
-        leaves = [at for at, path in enumerate(self._parquet.reader.column_paths) if path[0] in names]
+        leaves, metadata = leaves_of(self._parquet, self._stored_columns()), self._parquet.metadata
         for number, rows in enumerate(pairwise(self._starts)):
             yield range(*rows), map(metadata.row_group(number).column, leaves)
 
@@ -160,12 +171,24 @@ class Columnar(Reader):
                 batch.validate(full=True)  # its offsets may point anywhere
                 yield batch
                 continue
-            if (name := overflowing_column(self._file, self._parquet, [number], self._columns)) is not None:
+            yield from self._group_batches(number)
+
+    def _group_batches(self, number: int) -> Iterator[Any]:
+        """A kept INT96 column becomes microseconds where nanoseconds cannot hold it."""
+        coarse, first = {}, 0
+        for name in overflowing_columns(self._file, self._parquet, [number], self._columns):
+            if name in self.used or self._schema.field(name).type.num_fields:
                 raise InvalidArgument(
                     f"the column {name!r} has a time outside the years 1677 to 2262, which INT96 would turn into "
                     "another: write the file with spark.sql.parquet.outputTimestampType=TIMESTAMP_MICROS"
                 )
-            yield from batches_of_group(self._parquet, number, self._columns)
+            parquet = open_parquet(self._file, "us", self._parquet.metadata)
+            coarse[name] = parquet.read_row_group(number, [name], use_threads=False)[name].combine_chunks()
+        for batch in batches_of_group(self._parquet, number, self._columns):
+            for name, column in coarse.items():
+                batch = batch.set_column(batch.schema.get_field_index(name), name, column.slice(first, len(batch)))
+            first += len(batch)
+            yield batch
 
     def _table(self, first: int, last: int) -> Any:
         import pyarrow
@@ -188,7 +211,7 @@ class Columnar(Reader):
             batches.append(batch)
             end += len(batch)
         self._decoded, self._later = (start, batches), later
-        table = pyarrow.Table.from_batches(batches).slice(first - start, last - first)
+        table = pyarrow.Table.from_batches(in_one_unit(batches)).slice(first - start, last - first)
         for name, value in self._constants.items():
             table = table.append_column(name, pyarrow.repeat(value, len(table)))
         for row, sample in self._samples.items():
@@ -208,7 +231,8 @@ class Columnar(Reader):
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         with self._input_errors():
             table = self._table(first, last)
-            rows = table.select(self.used).to_pylist()
+            with python_times():
+                rows = table.select(self.used).to_pylist()
         found = [self._objects.to_row(_with_integers(row) if self._has_text else row) for row in rows]
         return Chunk(range(first, first + len(table)), found, self._keep(table))
 
@@ -220,27 +244,37 @@ class Columnar(Reader):
         self._file.close()
 
 
-def overflowing_column(file: Any, parquet: Any, groups: Sequence[int], columns: Collection[str]) -> str | None:
+def overflowing_columns(file: Any, parquet: Any, groups: Sequence[int], columns: Collection[str]) -> Iterator[str]:
     """pyarrow reads Spark's INT96 timestamps as nanoseconds, as pandas gives them to a model, and
     silently makes 1816 of the year 9999. `parquet` is the ParquetFile of `file`."""
     import pyarrow.parquet
 
     paths = [leaf.path for leaf in parquet.schema if leaf.physical_type == "INT96"]
     for name in (name for name in columns if any(f"{path}.".startswith(f"{name}.") for path in paths)):
-        coarse = pyarrow.parquet.ParquetFile(
-            file,
-            metadata=parquet.metadata,
-            buffer_size=BUFFER_BYTES,
-            pre_buffer=False,
-            coerce_int96_timestamp_unit="us",
-        )
+        coarse = open_parquet(file, "us", parquet.metadata)
         kind = parquet.schema_arrow.field(name).type
         for batch in (batch for number in groups for batch in batches_of_group(coarse, number, [name])):
             try:
                 batch.column(name).cast(kind, safe=True)
             except pyarrow.ArrowInvalid:
-                return name
-    return None
+                yield name
+                break
+
+
+def _check_no_vector(schema: Any, want: ColumnSpec) -> None:
+    """Raises InvalidArgument if the model's features can only be in a vector of Spark ML."""
+    for field in (field for field in schema if field.type.num_fields == len(SPARK_VECTOR)):
+        is_vector = tuple(part.name for part in field.type) == SPARK_VECTOR
+        others = [name for name in schema.names if name != field.name]
+        if is_vector and field.name not in want.keep and not _has_features(others, want):
+            raise InvalidArgument(
+                f"the column {field.name!r} holds vectors of Spark ML, which are not read: convert it with "
+                "pyspark.ml.functions.vector_to_array, or write the features as columns"
+            )
+
+
+def _has_features(names: Sequence[str], want: ColumnSpec) -> bool:
+    return set(want.inputs) <= set(names) or has_expected_name(names, want) or want.is_one_text
 
 
 def _number_type(kind: Any) -> str:

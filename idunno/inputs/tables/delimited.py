@@ -6,6 +6,7 @@ import re
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import count
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
@@ -15,13 +16,13 @@ from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, Table
 from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.constants import Constant, inserted, with_columns
-from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, detect_dialect
+from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, LateEscapes, detect_dialect
 from idunno.inputs.tables.kept import kept_columns, of_text
 from idunno.models.plans import Index
 
 HEAD_BYTES: Final = 1024 * 1024
 """The sample for format detection has this size or HEAD_ROWS lines, and at least three lines."""
-
+BACKSLASH: Final = ord("\\")
 
 QUOTED_ERROR: Final = (
     "is in quotation marks, which may belong to the text or to the table: write the name of the column, text, into the "
@@ -56,9 +57,11 @@ class Delimited(RecordFile):
             head.append(line)
             size += len(line)
         at_eof = not file.read(1)
-        detection = detect_dialect([decode_sample(line) for line in head], want, at_eof=at_eof)
+        sample = [decode_sample(line) for line in head]
+        detection = detect_dialect(sample, want, at_eof=at_eof)
+        self._escapes = LateEscapes.of(detection.dialect, sample)
         self._dialect, self._layout = detection.dialect, detection.layout
-        self.note = detection.layout.note
+        self.note, self.header = detection.layout.note, detection.layout.header
         self._text_columns = [index for i, index in enumerate(self._layout.indices) if want.is_text(i)]
         width = self._layout.width
         above, body = detection.records[: self._layout.first], detection.records[self._layout.first :]
@@ -79,8 +82,19 @@ class Delimited(RecordFile):
         """The header's names of the model's columns."""
         return [name for index in self._layout.indices for name in self._layout.header[index : index + 1]]
 
+    def _may_escape(self, text: bytes) -> bool:
+        return self._escapes is not None and BACKSLASH in text and b'\\"' in text
+
+    def _requoted(self, line: bytes, position: int = 0) -> str:
+        """The line at this position of a record, in the quoting of the dialect."""
+        if self._escapes is not None and self._may_escape(line):
+            return self._escapes.doubled(_decode(line), is_open=position > 0)
+        return _decode(line)
+
     def _decode_lines(self, lines: Iterator[bytes]) -> Iterator[str]:
         for line in lines:
+            if BACKSLASH in line and self._may_escape(line):
+                raise csv.Error("the line's meaning depends on where its record begins")
             try:
                 yield str(line, "utf-8")
             except UnicodeDecodeError:
@@ -117,7 +131,7 @@ class Delimited(RecordFile):
         """
         self._saw_non_utf8 = self._saw_suspect = True
         with suppress(csv.Error):  # usually a record has one line
-            yield next(self._dialect.reader((_decode(line),)), [])
+            yield next(self._dialect.reader((self._requoted(line),)), [])
             return
         pending = deque((line,))
         self._offset -= len(line)
@@ -126,7 +140,7 @@ class Delimited(RecordFile):
             source = self._take_lines(pending, lines, taken)
             self._saw_non_utf8 = self._saw_suspect = True
             try:
-                cells = next(self._dialect.reader(map(_decode, source)), [])
+                cells = next(self._dialect.reader(map(self._requoted, source, count())), [])
             except csv.Error as error:
                 self._has_looked_ahead = True
                 pending.extendleft(reversed(taken[1:]))
@@ -150,19 +164,18 @@ class Delimited(RecordFile):
         """Whether a record is an empty line in a table of several columns, and so not a row."""
         return self._layout.width > 1 and len(cells) < 2 and not any(map(str.strip, cells))
 
-    @property
-    def _is_plain(self) -> bool:
+    def _is_plain(self, block: bytes) -> bool:
         dialect = self._dialect
         is_odd = dialect.spaced or dialect.per_line or dialect.backslash or dialect.separator in (BLANKS, NO_SEP)
-        return self._layout.width > 1 and dialect.separator.isascii() and not is_odd
+        return self._layout.width > 1 and dialect.separator.isascii() and not is_odd and not self._may_escape(block)
 
     def _count_plain(self, block: bytes) -> int | None:
         separator, quotes = self._dialect.separator.encode(), self._dialect.quotes
-        return plain_text.count_records(block, separator, quotes=quotes) if self._is_plain else None
+        return plain_text.count_records(block, separator, quotes=quotes) if self._is_plain(block) else None
 
     def _parse_plain(self, block: bytes) -> Any:
         layout, separator = self._layout, self._dialect.separator.encode()
-        if not self._is_plain or (layout.notation.is_ambiguous and b"." in block):
+        if not self._is_plain(block) or (layout.notation.is_ambiguous and b"." in block):
             return None
         kept_numbers = set(self._kept.values()) & set(layout.indices) - set(self._text_columns)
         if (self._is_untyped or kept_numbers) and layout.notation not in (Notation(), Notation(is_ambiguous=True)):

@@ -29,6 +29,8 @@ POINT_HINT: Final = (
 
 _MALFORMED: Final = "\ufffe"
 """The only cell of a malformed line: no file has it, and the line is not empty."""
+_BACKSLASH: Final = re.compile(r'\\\\|\\(?![",;|\s])')
+"""One that belongs to the text, whether it is escaped or not."""
 
 csv.field_size_limit(MEMBER_BYTES_MAX)
 
@@ -46,6 +48,8 @@ class Dialect:
         """The records. It raises csv.Error for one that is malformed, and goes on with the next."""
         if self.separator == BLANKS:
             lines = (line.rstrip() for line in lines)
+        if self.backslash:  # Python would drop the one of \N or C:\temp
+            lines = (_BACKSLASH.sub(r"\\\\", line) if "\\" in line else line for line in lines)
         return csv.reader(
             lines,
             delimiter=self.separator,
@@ -54,6 +58,33 @@ class Dialect:
             skipinitialspace=self.spaced or self.separator == BLANKS,
             strict=True,
         )
+
+
+class LateEscapes:
+    """A translator of Spark's escaped quotation marks, for a file whose sample does not show how it
+    writes them. Each line decides for itself, so that all splits of a file agree."""
+
+    def __init__(self, separator: str) -> None:
+        between = re.escape(separator)
+        record = rf'(?:(?:QUOTED|[^"{between}]*+)(?:{between}|\Z))*+'
+        self._usual = re.compile(record.replace("QUOTED", r'"(?:[^"]++|"")*+"'))
+        self._cell = re.compile(r'"(?:[^"\\]++|\\.)*+(?:"|\Z)')  # it may go on in the next line
+        self._escaped = re.compile(record.replace("QUOTED", self._cell.pattern))
+
+    @staticmethod
+    def of(dialect: Dialect, lines: Sequence[str]) -> LateEscapes | None:
+        """None if the sample has settled the quoting."""
+        doubled = re.compile(rf'""(?<=[^\\"{re.escape(dialect.separator)}]"")')
+        is_settled = dialect.backslash or not dialect.quotes or any(map(doubled.search, lines))
+        return None if is_settled else LateEscapes(dialect.separator)
+
+    def doubled(self, line: str, *, is_open: bool) -> str:
+        """The line in the usual quoting. `is_open`: it begins inside quotation marks."""
+        text = '"' * is_open + line
+        bare = text.rstrip("\r\n")
+        if self._usual.fullmatch(bare) or not self._escaped.fullmatch(bare):  # a path may end in a backslash
+            return line
+        return self._cell.sub(lambda cell: re.sub(r'\\(")|\\(\\)', r"\1\1\2", cell[0]), text)[is_open:]
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +98,7 @@ class Detection:
 def detect_dialect(lines: Sequence[str], want: ColumnSpec, *, at_eof: bool) -> Detection:
     """Detect the dialect and layout. `at_eof`: these are all the lines. Raises InvalidArgument."""
     sep_lines = 0
-    separators = list(SEPARATORS)
+    separators = [NO_SEP] if len(want.header) == 1 else list(SEPARATORS)
     if lines and lines[0].lower().startswith("sep=") and len(lines[0].rstrip("\r\n")) == 5:  # Excel obeys it, too
         sep_lines, separators = 1, [lines[0][4]]
     lines = lines[sep_lines:]
@@ -75,9 +106,10 @@ def detect_dialect(lines: Sequence[str], want: ColumnSpec, *, at_eof: bool) -> D
     for separator in separators:
         if separator == NO_SEP or any(separator in line for line in lines) or sep_lines:
             samples[separator] = _sample(lines, separator, at_eof=at_eof)
-    if want.is_one_text and NO_SEP in samples:
+    is_one_text = want.is_one_text and not want.header
+    if is_one_text and NO_SEP in samples:
         samples[NO_SEP] = _line_by_line(lines, samples[NO_SEP], want)
-    picked = _choose_for_text(samples, want) if want.is_one_text and not sep_lines else _choose_for_table(samples, want)
+    picked = _choose_for_text(samples, want) if is_one_text and not sep_lines else _choose_for_table(samples, want)
     sample = samples[picked[0]]
     first, dialect = picked[1].first, sample.dialect
     if want.is_untyped and want.names and _is_spaced(sample.records, picked[1], want):
@@ -203,6 +235,8 @@ def _choose_for_table(samples: dict[str, _Sample], want: ColumnSpec) -> tuple[st
             errors[separator] = error
     usable = {separator: layout for separator, layout in found.items() if layout.valid_fraction >= 0.5}
     usable = {separator: layout for separator, layout in usable.items() if layout.has_names} or usable
+    if want.header and len(usable) > 1:
+        usable.pop(BLANKS, None)  # texts may have as many words as the table has columns
     if BLANKS in usable and any(
         record[0].endswith(separator) for record in samples[BLANKS].records if record for separator in usable
     ):

@@ -3,20 +3,21 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
 from typing import IO, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import read_all
-from idunno.inputs.common.record_file import RecordFile
+from idunno.inputs.common.record_file import PART_BYTES, RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, NoRows, RowList
 from idunno.inputs.tables import plain_text
-from idunno.inputs.tables.objects import Objects, rows
-from idunno.models.plans import Index
+from idunno.inputs.tables.objects import LATE_FIELDS_MAX, Objects, rows
+from idunno.models.plans import Index, Plan
 from idunno.models.signature import Signature
 
 HEAD_BYTES: Final = 1024 * 1024
@@ -40,20 +41,37 @@ class JsonLines(RecordFile):
         super().__init__(file, file.tell(), index)
         self._value = (lambda line: _with_constants(_value(line), want)) if want.constants else _value
         head: list[object] = []
-        size = 0
+        size, later = 0, None
         for line in self._lines(self._offset):
             if line.strip():
                 head.append(self._value(line))
                 size += len(line)
                 if len(head) == HEAD_ROWS or size > HEAD_BYTES:
+                    later = self._names_from(self._offset) if index is None else index.late_fields
                     break
         if not head:
             raise NoRows
-        self._objects = Objects(head, signature, want)
+        self._objects = Objects(head, signature, want, later)
         self._arrow_types, self._fields = self._objects.arrow_types(head, want)
-        self.note, self.used = self._objects.note, self._objects.keys
+        self.note, self.used, self.absent = self._objects.note, self._objects.keys, self._objects.absent
         if any(name in self.used for name, _ in want.constants):
             self._arrow_types = {}
+
+    def _names_from(self, offset: int) -> Iterator[str]:
+        """The field names in the rest of the file. Only a block with a new one is decoded."""
+        names: dict[str, None] = {}
+        check = _decoder_of(names)
+        while block := self._block(offset, offset + PART_BYTES, to_line_end=True):
+            offset += len(block)
+            try:
+                check.decode_lines(block)
+            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+                yield from (found := dict.fromkeys(_names_in(map(_value, block.splitlines()))))
+                if len(names) < LATE_FIELDS_MAX:
+                    check = _decoder_of(names := names | found)
+
+    def plan(self) -> Plan:
+        return Plan(index=replace(self._index(), late_fields=self._objects.late))
 
     def _skip_records(self, lines: Iterator[bytes]) -> Iterator[bool]:
         for line in lines:
@@ -80,6 +98,18 @@ class JsonLines(RecordFile):
         values = (to_row(self._value(line)) for line in lines)
         ids, kept = range(first, first + len(lines)), self._objects.keep(map(_value, lines))
         return Chunk(ids, values if sum(map(len, lines)) > EAGER_BYTES_MAX else list(values), kept)
+
+
+def _names_in(values: Iterable[object]) -> Iterator[str]:
+    return chain.from_iterable(value for value in values if isinstance(value, dict))
+
+
+def _decoder_of(names: Iterable[str]) -> msgspec.json.Decoder[Any]:
+    """A decoder that skips the values of these fields, and fails at any other field."""
+    plain = (name for name in names if name.isprintable() and not {'"', "\\"} & set(name))  # as msgspec requires
+    rename = {f"field{at}": name for at, name in enumerate(plain)}
+    fields = [(name, msgspec.Raw, None) for name in rename]
+    return msgspec.json.Decoder(msgspec.defstruct("Known", fields, rename=rename, forbid_unknown_fields=True, gc=False))
 
 
 def _with_constants(value: object, want: ColumnSpec) -> object:
@@ -109,8 +139,8 @@ class JsonDocument(RowList):
             raise NoRows
         if want.constants:
             found = [_with_constants(value, want) for value in found]
-        objects = Objects(found[:HEAD_ROWS], signature, want)
-        self.note, self.used = objects.note, objects.keys
+        objects = Objects(found[:HEAD_ROWS], signature, want, _names_in(found) if len(found) > HEAD_ROWS else None)
+        self.note, self.used, self.absent = objects.note, objects.keys, objects.absent
         super().__init__([objects.to_row(value) for value in found], objects.keep(found))
         file.close()
 

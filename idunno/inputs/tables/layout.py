@@ -16,6 +16,7 @@ from idunno.inputs.common.column_matching import (
     ColumnMatch,
     ColumnSpec,
     check_tokenized,
+    has_all_names,
     has_expected_name,
     is_index,
     is_text_header,
@@ -57,7 +58,7 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     """Detect the table's layout. Raises InvalidArgument if the model cannot use it."""
     if all(is_blank(record) for record in records):
         raise NoRows
-    if want.is_one_text:
+    if want.is_one_text and not want.header:
         return _text_layout(records, want)
     records = _trim_separators(records)
     if not any(is_number(cell) for record in records[:SAMPLE_ROWS] for cell in record):
@@ -142,6 +143,8 @@ def _is_empty_at(record: Record, index: int) -> bool:
 
 def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tuple[int, list[str] | None, str]:
     """The index of the first data record, the header, and a warning."""
+    if want.header:
+        return *given_header(records, width, want.header), ""
     start = next((i for i, record in enumerate(records) if _is_data(record, width, want)), None)
     if want.names:
         # A title may pass for a row with one string and missing values.
@@ -180,6 +183,16 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
     if header is None and all(map(is_blank, records[:start])):  # leading empty rows are data too
         first = next(i for i, record in enumerate(records) if len(record) == width)
     return first, header, warning
+
+
+def given_header(records: Sequence[Record], width: int, names: Sequence[str]) -> tuple[int, list[str]]:
+    """The first data record and the header of a table whose columns the user has named. A first
+    record with those names is its own header. Raises InvalidArgument."""
+    top = next(i for i, record in enumerate(records) if not is_blank(record))
+    first, header = (top + 1, own) if has_all_names(own := names_of(records[top]), names) else (0, list(names))
+    if width < len(header) or not all(is_blank(record[len(header) :]) for record in records if len(record) == width):
+        raise InvalidArgument(f"the input has {width} columns, but --names has {len(names)}: name each column")
+    return first, header
 
 
 def find_any_header(records: Sequence[Record], width: int) -> tuple[int, list[str] | None]:
@@ -369,7 +382,8 @@ def _without_header(body: Sequence[Record], width: int, want: ColumnSpec) -> Col
     if want.width not in (None, width):
         raise InvalidArgument(
             f"the input has {width} columns without names, the model expects {want.width}: {want.model}. Omit the "
-            f"others{f', or write names into the first line: {listed(want.names)}' if want.names else ''}"
+            f"others{f', or write names into the first line: {listed(want.names)}' if want.names else ''}. "
+            "A job also takes the names of all columns with --names"
         )
     indices = tuple(range(width))
     top = ["" if cell is None else str(cell) for cell in body[0]]

@@ -1,27 +1,39 @@
 # Converts JSON values, and the rows of columnar files, to model rows.
 #
-# Rule 1: names take precedence over order. The names are those of all objects in the first rows.
+# Rule 1: names take precedence over order. The names are those of all objects in the first rows,
+#         and the needed ones of later rows.
 # Rule 2: input names take precedence over the wrapper keys of other servers, and nesting decides
 #         whether a list is one row or many.
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from difflib import get_close_matches
+from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.column_matching import ColumnSpec, check_tokenized, column_spec, fold_name, match_columns
+from idunno.inputs.common.column_matching import (
+    ColumnSpec,
+    bare_name,
+    check_tokenized,
+    column_spec,
+    fold_name,
+    match_columns,
+)
 from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.shapes import is_one_row, shape_of
 from idunno.inputs.tables.kept import kept_columns, of_values
 from idunno.models.columns import listed
 from idunno.models.envelopes import WRAPPERS
-from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_raw
+from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_frame, takes_raw
 
 SIBLING_KEYS: Final = frozenset(
     ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
 )
 """Keys that may accompany a wrapper key."""
+LATE_FIELDS_MAX: Final = 1000
+"""Objects whose keys are ids would make a table whose size is the square of theirs."""
 _ARROW_TYPES: Final = {
     frozenset(kinds): name
     for name, *kinds in (("int64", int), ("float64", float), ("float64", int, float), ("bool", bool), ("string", str))
@@ -31,7 +43,15 @@ _ARROW_TYPES: Final = {
 class Objects:
     """Converts JSON objects to rows: dicts by input name, or the expected cells in order."""
 
-    def __init__(self, head: Sequence[object], signature: Signature, want: ColumnSpec | None = None) -> None:
+    def __init__(
+        self,
+        head: Sequence[object],
+        signature: Signature,
+        want: ColumnSpec | None = None,
+        later: Iterable[str] | None = None,
+    ) -> None:
+        """`later`: the field names of the rows after `head`, if there are any. It is read only as
+        far as necessary."""
         self.note, want = "", want or column_spec(signature)
         self._inputs = tuple(spec.name for spec in signature.inputs)
         self._by_input = len(self._inputs) > 1
@@ -44,8 +64,14 @@ class Objects:
             names.update(dict.fromkeys(self._respell(record) if is_new else record))
             if len(names) > len(self._originals) and not self._is_raw:
                 self._originals = {fold_name(name): name for name in reversed(names)}
-        self._fields = tuple(names)
+        self._is_sparse = want.is_sparse or later is not None
+        self.late, self.absent = _other_fields(names, later or (), want) if dict in map(type, head) else ((), ())
+        """The needed fields that only later rows have, and those that no row has."""
+        self._fields = (*names, *self.late, *self.absent)
         self.kept = tuple(self._fields[index] for index in kept_columns(self._fields, want).values())
+        if want.keep_all and not want.names:  # a late field must not shift the model's columns
+            self._fields = tuple(names)
+        self.note = f"no row has {listed(self.absent)}: read as null" if self.absent else ""
         self.keys: tuple[str, ...] = self._inputs
         """The fields that the model gets, in its order."""
         if self._is_raw:
@@ -53,23 +79,26 @@ class Objects:
             self._dropped = frozenset(() if want.keep_all or want.names else self.kept) - declared
             self._chosen = want.names[0] if want.is_chosen else ""
             self.keys = tuple(name for name in self._fields if name not in self._dropped)
+            named = set(map(bare_name, want.names)) if self._is_sparse and takes_frame(signature) else ()
+            self._nulls = {name: None for name in self.keys if bare_name(name) in named} if named else {}
             return
-        if not records:
+        if not self._fields:
             return
         if len(names) == 1 and [spec.meaning for spec in signature.inputs] == [IMAGE]:
             self.keys = self._fields  # as {"b64": ...}: whatever its name, it holds the image
-        elif not set(self._inputs) <= names.keys() or want.is_chosen:
+        elif not set(self._inputs) <= set(self._fields) or want.is_chosen:
             if self._by_input and not want.names:
                 check_tokenized(self._fields, self._inputs)
                 raise InvalidArgument(
                     f"the input has {listed(self._fields)}, the model's inputs are {listed(self._inputs)}"
                 )
             self._by_input = False
-            self.keys, self.note = _select_keys(records, self._fields, want)
+            self.keys, note = _select_keys(records, self._fields, want)
+            self.note = "; ".join(filter(None, (self.note, note)))
         self._get = itemgetter(*self.keys)
         complete = [record for record in records if all(key in record for key in self.keys)]
         if complete:  # a name that only incomplete records have may be a misspelling
-            self._fields = tuple(dict.fromkeys(name for record in complete for name in record))
+            self._fields = tuple(dict.fromkeys(name for record in (*complete, self.late) for name in record))
 
     def to_row(self, value: object) -> object:
         """The value that the model gets for an object; any other value stays as it is."""
@@ -78,12 +107,14 @@ class Objects:
         if self._is_raw and self._chosen:
             return value[self._chosen] if self._chosen in value else Bad(f"has no field {self._chosen}")
         if self._is_raw:
+            if self._nulls and not self._nulls.keys() <= value.keys() and not self._is_suspect(value, self._nulls):
+                value = self._nulls | value
             return {name: cell for name, cell in value.items() if name not in self._dropped} if self._dropped else value
         try:
             cells = self._get(value)
         except (KeyError, AttributeError):
             value = self._respell(value)
-            if value.keys() - set(self._fields) or not value:
+            if self._is_suspect(value, self.keys):
                 found = f"the fields {listed(list(value))}" if value else "no fields"
                 return Bad(f"has {found}, the others have {listed(self._fields)}")
             cells = tuple(value.get(key) for key in self.keys)
@@ -91,6 +122,15 @@ class Objects:
         if len(self.keys) == 1:
             return cells
         return dict(zip(self._inputs, cells, strict=True)) if self._by_input else list(cells)
+
+    def _is_suspect(self, record: dict[str, Any], needed: Iterable[str]) -> bool:
+        """Whether a record that lacks needed fields is a mistake, and not one with nulls. In a
+        table's part or a long file, a rare field is no sign of that unless it looks misspelt."""
+        unknown = frozenset(record).difference(self._fields)
+        if not self._is_sparse or not self._fields:
+            return bool(unknown) or not record
+        lacking = (name for name in needed if name not in record)
+        return bool(unknown) and (len(unknown) == len(record) or any(_resembles(name, unknown) for name in lacking))
 
     def keep(self, values: Iterable[object]) -> Any:
         """An Arrow table with the kept fields of these values; None if none are kept."""
@@ -118,6 +158,34 @@ class Objects:
             usual = self._originals.get(fold_name(name), name)
             found[name if usual in record else usual] = cell
         return found
+
+
+@lru_cache(maxsize=256)
+def _resembles(name: str, others: frozenset[str]) -> bool:
+    return bool(get_close_matches(fold_name(name), map(fold_name, others)))
+
+
+def _other_fields(
+    head: Collection[str], later: Iterable[str], want: ColumnSpec
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The needed fields that `head` lacks: those in `later`, and those that are null in a whole
+    part. Spark writes no null fields. Raises InvalidArgument."""
+    has_inputs = set(want.inputs) <= set(head) and not want.is_chosen
+    needed = dict.fromkeys((*(() if has_inputs else want.names), *want.keep))
+    lacking = {bare_name(name): name for name in needed if name not in head}
+    for name in head if lacking else ():
+        lacking.pop(bare_name(name), None)
+    late: dict[str, None] = {}
+    for name in later if lacking or want.keep_all else ():
+        if name not in head and name not in late and (lacking.pop(bare_name(name), None) or want.keep_all):
+            late[name] = None
+            if not lacking and not want.keep_all:
+                break
+            if len(late) > LATE_FIELDS_MAX:
+                raise InvalidArgument(f"later rows add over {LATE_FIELDS_MAX:,} fields: choose some with --keep")
+    own = needed.keys() - dict(want.constants).keys()
+    is_foreign = head and want.names and not has_inputs and len(lacking) >= len(own)
+    return tuple(late), tuple(lacking.values()) if want.is_sparse and not is_foreign else ()
 
 
 def _select_keys(

@@ -19,7 +19,7 @@ from idunno.inputs.common.column_matching import (
 )
 from idunno.inputs.common.rows import HEAD_ROWS, NoRows
 from idunno.inputs.tables.delimited import decode_sample
-from idunno.inputs.tables.layout import TITLES_MAX, Record, find_any_header, is_blank, names_of
+from idunno.inputs.tables.layout import TITLES_MAX, Record, find_any_header, given_header, is_blank, names_of
 from idunno.inputs.tables.schemas import is_text
 from idunno.models.columns import listed
 from idunno.models.signature import BYTES, DATETIME, TEXT, Signature
@@ -33,7 +33,11 @@ def infer_columns(records: Sequence[Record], want: ColumnSpec, signature: Signat
     if not filled:
         raise NoRows
     width = max(map(len, filled[: HEAD_ROWS // 20]), key=[len(record) for record in filled].count)
-    if want.names:
+    header: list[str] | None
+    if want.header:
+        first, header = given_header(records, width, want.header)
+        at = first - 1
+    elif want.names:
         named = (i for i, record in enumerate(records[:TITLES_MAX]) if len(record) in (width, width - 1))
         found = next((i for i in named if has_expected_name(names_of(records[i]), want)), None)
         at, header = (-1, None) if found is None else (found, names_of(records[found]))

@@ -6,16 +6,16 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from itertools import islice
 from typing import Any, Final
 
+from idunno.formats.parquet_files import BUFFER_BYTES
+
 BATCH_ROWS: Final = 16_384
 """The most rows that are decoded at a time."""
 BATCH_BYTES: Final = 16 * 1024 * 1024
-BUFFER_BYTES: Final = 256 * 1024
-"""For each column of a Parquet file. Without it, pyarrow reads a whole row group at once."""
 PAGE_BYTES: Final = 1024 * 1024
 """The usual limit of a page, and of a dictionary."""
 PAGES_BYTES_MAX: Final = 176 * 1024 * 1024
@@ -29,7 +29,7 @@ def batches_of_group(parquet: Any, number: int, columns: list[str]) -> Iterator[
     """These columns of one row group of a ParquetFile, in batches of bounded size."""
     group = parquet.metadata.row_group(number)
     rows = max(1, min(BATCH_ROWS, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
-    pages_bytes = _pages_bytes(group, set(columns))
+    pages_bytes = _pages_bytes(map(group.column, leaves_of(parquet, columns)))
     if pages_bytes <= PAGES_BYTES_MAX:
         yield from parquet.iter_batches(rows, [number], columns, use_threads=False)
         return
@@ -38,12 +38,16 @@ def batches_of_group(parquet: Any, number: int, columns: list[str]) -> Iterator[
     yield from _through_files(parquet, number, slabs, max(1, min(rows, BATCH_BYTES // (8 * len(columns)))))
 
 
-def _pages_bytes(group: Any, names: set[str]) -> int:
-    chunks = (group.column(at) for at in range(group.num_columns))
+def leaves_of(parquet: Any, columns: Iterable[str]) -> list[int]:
+    """The positions of these columns' chunks in a row group."""
+    names = set(columns)
+    return [at for at, path in enumerate(parquet.reader.column_paths) if path[0] in names]
+
+
+def _pages_bytes(chunks: Iterable[Any]) -> int:
     return sum(
         min(chunk.total_uncompressed_size, PAGE_BYTES + BUFFER_BYTES) * (2 if chunk.has_dictionary_page else 1)
         for chunk in chunks
-        if chunk.path_in_schema in names or chunk.path_in_schema.partition(".")[0] in names
     )
 
 

@@ -14,6 +14,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.times import python_times
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec, match_columns
 from idunno.inputs.common.rows import (
     ArrowRows,
@@ -117,7 +118,8 @@ class Typed(Layer):
         if arrow is not None and arrow.all_text:
             arrow_columns.observe_text(found[name], cells, may_cast=declared is None or declared.type != DATETIME)
         else:
-            found[name].add(zip(cells if arrow is None else cells.to_pylist(), repeat(1)))
+            with python_times():
+                found[name].add(zip(cells if arrow is None else cells.to_pylist(), repeat(1)))
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         schema, is_frame = self._settle(), takes_frame(self._signature)

@@ -78,6 +78,8 @@ def is_output_name(name: str) -> bool:
 def options_of_parts(spec: DatasetSpec, kind: str, keys: Iterable[str]) -> dict[str, Any]:
     """All besides the model that decides what the parts hold, as it comes back from JSON."""
     options = {name: getattr(spec, name) for name in _OPTIONS} | {"input_format": kind, "hive_keys": sorted(keys)}
+    if spec.names:
+        options["names"] = spec.names
     return msgspec.json.decode(msgspec.json.encode(options), type=dict[str, Any])
 
 

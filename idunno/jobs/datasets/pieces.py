@@ -10,7 +10,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.formats.table_parts import Value
 from idunno.jobs.datasets.spec import DatasetSpec
-from idunno.models.options import Options
+from idunno.models.options import Options, checked_names
 from idunno.models.plans import Verdict
 from idunno.models.signature import Column
 
@@ -87,7 +87,7 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 def options_of(spec: DatasetSpec) -> Options:
-    return Options(spec.params, spec.column, spec.keep, spec.keep_all)
+    return Options(spec.params, spec.column, spec.keep, spec.keep_all, names=checked_names(spec.names))
 
 
 def check_schema(schema: dict[str, str]) -> None:

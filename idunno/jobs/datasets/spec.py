@@ -23,6 +23,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     keep: tuple[str, ...] = ()
     keep_all: bool = False
     column: str = ""
+    names: tuple[str, ...] = ()  # the columns of CSV files that have no header
     params: dict[str, Any] = {}
     format: Literal["parquet", "csv", "jsonl"] = "parquet"
     escape_formulas: bool = True

@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import Any
 
 from idunno.base.errors import InvalidArgument
-from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
+from idunno.formats.detection import GZIP, HEAD_BYTES, ZSTD, check_not_orc, kind_of_bytes
 from idunno.inputs.common import decompression
 from idunno.inputs.common.record_file import HEAD_BYTES_MAX, RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, NoRows, Reader, base_of
@@ -37,12 +37,13 @@ def _open(request: Inspect) -> Reader:
 def _footer(request: Inspect) -> Inspected:
     size = os.path.getsize(request.path)
     with open(request.path, "rb") as file:
-        is_parquet = kind_of_bytes(file.read(HEAD_BYTES)) == "parquet"
+        check_not_orc("it", head := file.read(HEAD_BYTES))
+        is_parquet = kind_of_bytes(head) == "parquet"
         file.seek(max(0, size - 8))
         length, magic = int.from_bytes(file.read(4), "little") + 8, file.read(4)
     if not is_parquet and not request.piece.kind:
         return Inspected()
-    if not is_parquet or magic != b"PAR1" or length > size:
+    if not is_parquet or magic not in (b"PAR1", b"PARE") or length > size:
         raise InvalidArgument("it is not a Parquet file, or it is truncated")
     if length > request.tail:
         return Inspected(ranges=[(size - length, size)])
@@ -104,7 +105,7 @@ def _head_bytes(path: str) -> int:
     """More lines than the detection of a format reads. 0: there are no more, or they are
     compressed or recoded."""
     with open(path, "rb") as file:
-        if file.peek(2)[:2] in (b"\x1f\x8b", b"PK") or decompression.text(file) is not file:
+        if file.peek(4).startswith((GZIP, *ZSTD, b"PK")) or decompression.text(file) is not file:
             return 0
         for count, line in enumerate(line for line in file if line.strip()):
             if count > HEAD_ROWS or (count > 3 and file.tell() - len(line) > HEAD_BYTES_MAX):

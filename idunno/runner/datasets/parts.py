@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.times import python_times
 from idunno.formats import arrow_arrays, cells, forms, writers
 from idunno.formats.outputs import Form, Vector
 from idunno.formats.table_builder import OutputMisfit, TableBuilder
@@ -162,4 +163,6 @@ def _json_lines(batch: pa.RecordBatch) -> Iterator[bytes]:
     columns = [column.cast(pa.string()) if pa.types.is_timestamp(column.type) else column for column in batch.columns]
     batch, step = pa.record_batch(columns, names=batch.schema.names), max(1, LINES_CELLS // len(columns))
     for first in range(0, len(batch), step):
-        yield msgspec.json.Encoder(enc_hook=str).encode_lines(batch.slice(first, step).to_pylist())
+        with python_times():
+            rows = batch.slice(first, step).to_pylist()
+        yield msgspec.json.Encoder(enc_hook=str).encode_lines(rows)

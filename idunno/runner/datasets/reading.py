@@ -71,7 +71,7 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
         for key, value in piece.partition.items()
         if takes_all or fold_name(key) in named
     )
-    want = replace(want, names=names or want.names, constants=constants)
+    want = replace(want, names=names or want.names, constants=constants, is_sparse=True)
     if piece.delta_schema:
         want = replace(want, columnar=partial(DeltaFile, piece))
     opened = open_by_content(path, piece.kind, signature, want, Plan())

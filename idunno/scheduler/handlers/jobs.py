@@ -253,6 +253,8 @@ def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
     """Nodes of earlier releases cannot read a command with options. Raises Conflict if the job
     needs them, InvalidArgument."""
     chosen = options.decode(encoded)
+    if chosen.names:
+        machine.roster.require_version(8, "--names")
     if machine.roster.machine_version >= 6:
         return encoded
     if msgspec.structs.replace(chosen, columnar=False) != options.NO_OPTIONS:

@@ -50,8 +50,10 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         inputs = await delta_inputs(run, listing)
     else:
         inputs = await offload(lambda: select_inputs(listing, run.signature, run.selection))
-    if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
-        raise InvalidArgument("each file of this input is one row, which has no columns: leave out --keep and --column")
+    if inputs.kind in GROUPED and (spec.column or spec.names or set(spec.keep) - {"file", *inputs.keys}):
+        raise InvalidArgument(
+            "each file of this input is one row, which has no columns: leave out --keep, --column and --names"
+        )
     source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await _last_manifest(run, output)
     model = _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))

@@ -3,10 +3,10 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import IO, Final
+from typing import IO
 
 from idunno.base.errors import PermissionDenied
 from idunno.base.tasks import for_each, in_thread
@@ -19,9 +19,6 @@ from idunno.connectors.s3.client.text_parts import merge_csv, merge_json_lines
 from idunno.formats import commit_markers, table_parts
 from idunno.formats.archive_names import wanted
 from idunno.formats.detection import kind_of_name
-
-HEAD_BYTES: Final = 4096
-"""Enough to recognise a format, also through gzip."""
 
 
 async def open_input(source: Source, *, any_files: bool) -> Input:
@@ -46,7 +43,7 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
     with local_copy(bucket.url()) as copies:
         await download.to_folder({name: found[name] for name in names}, copies)
         await check_unchanged(bucket, found)
-        return await _merged(bucket.url(), copies, names)
+        return await _merged(bucket.url(), copies, names, source.options.names if source.options else ())
 
 
 async def _table_parts(bucket: Bucket, download: Download, found: dict[str, Object]) -> list[str]:
@@ -84,7 +81,8 @@ async def _one(bucket: Bucket, download: Download, one: Object, any_files: bool)
 
 
 async def _kind_inside(download: Download, one: Object) -> str | None:
-    return table_parts.kind_of_head(bytes(await download.read(one, 0, min(one.size, HEAD_BYTES)))) if one.size else None
+    size = min(one.size, table_parts.PACKED_HEAD_BYTES)
+    return table_parts.kind_of_head(one.key, bytes(await download.read(one, 0, size))) if size else None
 
 
 async def _has_images(download: Download, files: dict[str, Object]) -> bool:
@@ -95,11 +93,11 @@ async def _has_images(download: Download, files: dict[str, Object]) -> bool:
     return "image" in kinds and "parquet" not in kinds
 
 
-async def _merged(url: str, folder: Path, names: list[str]) -> tuple[IO[bytes], str]:
+async def _merged(url: str, folder: Path, names: list[str], columns: Sequence[str]) -> tuple[IO[bytes], str]:
     parts = await in_thread(table_parts.parts_of, url, folder, names)
     with ExitStack() as on_error:
         file = on_error.enter_context(tempfile.TemporaryFile())
-        with closing(await asyncio.to_thread(_merger, parts, file)) as steps:
+        with closing(await asyncio.to_thread(_merger, parts, file, columns)) as steps:
             while await in_thread(next, steps, False):  # in steps, so that it can be cancelled
                 pass
         file.seek(0)
@@ -107,9 +105,9 @@ async def _merged(url: str, folder: Path, names: list[str]) -> tuple[IO[bytes], 
     return file, parts[0].kind
 
 
-def _merger(parts: list[table_parts.Part], file: IO[bytes]) -> Generator[bool, None, None]:
+def _merger(parts: list[table_parts.Part], file: IO[bytes], columns: Sequence[str]) -> Generator[bool, None, None]:
     if parts[0].kind == "parquet":
         from idunno.connectors.s3.client.parquet_parts import merge_parquet  # pyarrow is slow to import
 
         return merge_parquet(parts, file)
-    return (merge_csv if parts[0].kind == "csv" else merge_json_lines)(parts, file)
+    return merge_csv(parts, file, columns) if parts[0].kind == "csv" else merge_json_lines(parts, file)

@@ -22,7 +22,7 @@ from idunno.client.jobs.results import JobResults
 from idunno.connectors.registry import connector_of
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket, split_url
 from idunno.connectors.s3.client.downloads import Download, object_at
-from idunno.formats.detection import kind_of_name
+from idunno.formats.detection import ZSTD_SUFFIXES, kind_of_name
 from idunno.sdfs.core.block_id import block_id
 
 PART_BYTES: Final = 8 * 1024 * 1024
@@ -42,8 +42,10 @@ async def check_target(target: Target, *, source: Source | None, keep: Sequence[
         raise InvalidArgument(
             f"the results are one object: name it, as in {bucket.url(bucket.below('results.parquet'))}"
         )
-    if bucket.key.lower().endswith(".gz") and kind_of_name(bucket.key):
-        raise InvalidArgument(f"results are not compressed: leave out .gz in {bucket.url()}, or use .parquet")
+    if bucket.key.lower().endswith((".gz", *ZSTD_SUFFIXES)) and kind_of_name(bucket.key):
+        raise InvalidArgument(
+            f"results are not compressed: leave out the last suffix of {bucket.url()}, or use .parquet"
+        )
     if source is not None and connector_of(source.url) == connector_of(target.url):
         name, key = split_url(source.url)
         if name == bucket.name and key == bucket.key:

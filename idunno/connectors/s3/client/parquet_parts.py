@@ -10,23 +10,24 @@ from contextlib import contextmanager
 from typing import IO, Any
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.arrow_types import common_type
+from idunno.formats.parquet_files import ICEBERG_KEY, check_not_encrypted, looks_like_iceberg, open_parquet
 from idunno.formats.table_parts import Part
 from idunno.formats.writers import in_groups, parquet_writer
-from idunno.inputs.tables.columnar import index_columns, overflowing_column
-from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
+from idunno.inputs.tables.columnar import index_columns, overflowing_columns
+from idunno.inputs.tables.row_groups import batches_of_group
 from idunno.models.columns import listed
 
 
 def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
     """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
     schema, first, filled, unit = None, parts[0], [], "ns"
+    is_iceberg = False
     for part in parts:
-        with _opened(part, unit) as reader:
-            if overflowing_column(part.path, reader, range(reader.num_row_groups), reader.schema_arrow.names):
+        with _opened(part, unit) as reader, part.path.open("rb") as copy:
+            if any(overflowing_columns(copy, reader, range(reader.num_row_groups), reader.schema_arrow.names)):
                 unit = "us"
                 break
         yield True
@@ -36,6 +37,7 @@ def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, Non
                 own = _own_columns(part, reader.schema_arrow)
                 schema, first = (own, part) if schema is None else (_unified(schema, first, own, part), first)
                 filled.append(part)
+                is_iceberg = is_iceberg or looks_like_iceberg(reader)
         yield True
     if schema is None:
         raise InvalidArgument(f"{first.path} and the other parts have no rows: check the prefix")
@@ -43,6 +45,8 @@ def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, Non
     for key in first.partition:
         if key not in stored:  # Polars writes it into the files too
             schema = schema.append(pa.field(key, pa.array([part.partition[key] for part in parts]).type))
+    if is_iceberg:  # for the worker's note
+        schema = schema.with_metadata((schema.metadata or {}) | {ICEBERG_KEY: b""})
     with parquet_writer(file, schema) as writer:
         for group in in_groups(batch for part in filled for batch in _batches(part, unit, stored, schema)):
             writer.write_table(pa.Table.from_batches(group))
@@ -54,11 +58,10 @@ def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, Non
 def _opened(part: Part, unit: str) -> Iterator[Any]:
     """`unit`: of Spark's timestamps."""
     try:
-        with pq.ParquetFile(
-            part.path, buffer_size=BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit=unit
-        ) as reader:
+        with part.path.open("rb") as file, open_parquet(file, unit) as reader:
+            check_not_encrypted(file, reader, reader.schema_arrow.names)
             yield reader
-    except (pa.ArrowException, OSError) as error:
+    except (pa.ArrowException, OSError, InvalidArgument) as error:
         raise InvalidArgument(f"{part.path} cannot be read as a part of the table: {error}") from error
 
 

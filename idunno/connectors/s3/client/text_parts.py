@@ -6,26 +6,27 @@
 from __future__ import annotations
 
 import csv
-import gzip
 import io
 import json
 import re
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import chain
-from typing import IO, Final, cast
+from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.table_parts import Part
 from idunno.inputs.common import decompression
 from idunno.inputs.common.cells import is_missing, is_number
+from idunno.inputs.common.column_matching import fold_name, has_all_names
 from idunno.inputs.common.rows import MEMBER_BYTES_MAX
 
 STEP_BYTES: Final = 4 * 1024 * 1024
 
 
-def merge_csv(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
-    """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
+def merge_csv(parts: Sequence[Part], file: IO[bytes], given: Sequence[str] = ()) -> Generator[bool, None, None]:
+    """Yields after each step, and deletes each part once it is read. `given`: the columns of parts
+    without a header. Raises InvalidArgument."""
     tops = []
     for part in parts:
         with closing(_lines(part)) as lines:
@@ -36,19 +37,29 @@ def merge_csv(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, N
         raise InvalidArgument(f"{parts[0].path} and the other parts have no rows: check the prefix")
     header = tops[0][1]
     separator = max(",;\t|", key=re.sub(r'"[^"]*"', "", header.decode(errors="replace")).count)
-    names = _header(tops, separator)
+    names = list(given) or _header(tops, separator)
+    header = _cells_after(given, separator)[1:] or header
     added = [key for key in parts[0].partition if key not in names]
     if names:
         file.write(header + _cells_after(added, separator) + b"\n")
     elif added:
-        raise InvalidArgument(f"{parts[0].path} has no header, but its folders name columns: write the parts with one")
+        raise InvalidArgument(f"{parts[0].path} has no header, but its folders name columns: give --names")
     for part, _, _ in tops:
         with closing(_lines(part)) as lines:
             top = next(filter(bytes.strip, lines))
-            rows: Iterable[bytes] = lines if names else chain([top], lines)
+            has_header = _repeats(part, _cells(top, separator), given) if given else bool(names)
+            rows: Iterable[bytes] = lines if has_header else chain([top], lines)
             cells = _cells_after([part.partition[key] for key in added], separator)
             yield from _write(_rows(part, rows, cells, separator, len(names)), file)
         part.path.unlink()
+
+
+def _repeats(part: Part, top: Sequence[str], given: Sequence[str]) -> bool:
+    """Whether a part's first record is the given header. Raises InvalidArgument for another one."""
+    is_same = list(map(fold_name, top)) == list(map(fold_name, given))
+    if len(top) > len(given) or (has_all_names(top, given) and not is_same):
+        raise InvalidArgument(f"{part.path} has other columns than --names: name all of them, in their order")
+    return is_same
 
 
 def _header(tops: Sequence[tuple[Part, bytes, bytes]], separator: str) -> list[str]:
@@ -62,7 +73,7 @@ def _header(tops: Sequence[tuple[Part, bytes, bytes]], separator: str) -> list[s
         if top != header:
             raise InvalidArgument(
                 f"{first.path} and {part.path} begin with different lines: write all parts with a header, and with the "
-                "same columns in the same order"
+                "same columns in the same order, or give --names if they have none"
             )
     if _cells(header + b"\n", separator) != names:  # its other lines would become rows
         raise InvalidArgument(f"a column's name in {first.path} has a line break: rename it, or write Parquet")
@@ -122,7 +133,7 @@ def merge_json_lines(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, 
 def _objects(part: Part, lines: Iterable[bytes]) -> Iterator[bytes]:
     fields = {key: json.dumps({key: value}, ensure_ascii=False)[1:-1].encode() for key, value in part.partition.items()}
     named = re.compile(b"|".join(re.escape(field.partition(b'": ')[0]) + b'"' for field in fields.values()))
-    needs_objects = fields or not re.search(r"(?i)\.(jsonl|ndjson)(\.gz)?$", part.path.name)
+    needs_objects = fields or not re.search(r"(?i)\.(jsonl|ndjson)(\.gz|\.zstd?)?$", part.path.name)
     for line in lines:
         if needs_objects and not (line.startswith(b"{") and line.endswith(b"}")):
             raise InvalidArgument(f"a line of {part.path} is not a JSON object: write each part with one object a line")
@@ -144,8 +155,7 @@ def _lines(part: Part) -> Generator[bytes, None, None]:
     """In UTF-8, without the line feed."""
     try:
         with part.path.open("rb") as stored:
-            is_packed = stored.peek(2).startswith(b"\x1f\x8b")
-            file = decompression.text(cast(IO[bytes], gzip.GzipFile(fileobj=stored)) if is_packed else stored)
+            file = decompression.text(decompression.decompressed(stored))
             while line := file.readline(MEMBER_BYTES_MAX + 1):
                 if len(line) > MEMBER_BYTES_MAX:
                     raise InvalidArgument(f"a line of {part.path} has more than {MEMBER_BYTES_MAX} bytes: shorten it")

@@ -13,10 +13,11 @@ import pyarrow.ipc
 import pyarrow.parquet
 
 from idunno.base.errors import InvalidArgument
+from idunno.formats.parquet_files import open_parquet
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.constants import scalar_of
-from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
+from idunno.inputs.tables.row_groups import batches_of_group
 from idunno.jobs.datasets.pieces import Piece
 from idunno.models.signature import Signature
 from idunno.runner.datasets.delta.vectors import deleted_rows
@@ -37,9 +38,7 @@ class DeltaFile(Columnar):
         super().__init__(file, signature, want)
 
     def _open_parquet(self) -> tuple[Any, list[int]]:
-        self._parquet = pa.parquet.ParquetFile(
-            self._file, buffer_size=BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
-        )
+        self._parquet = open_parquet(self._file, "us")
         metadata = self._parquet.metadata
         fields = [field for name, field in self._fields.items() if name not in self._keys]
         self._sources = self._stored_names(fields, self._parquet.schema_arrow)

@@ -1,0 +1,59 @@
+"""Opens Parquet files, and finds what pyarrow would misread or not survive."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterable
+from typing import IO, Any, Final
+
+from idunno.base.errors import InvalidArgument
+
+BUFFER_BYTES: Final = 256 * 1024
+"""For each column. Without it, pyarrow reads a whole row group at once."""
+ICEBERG_KEY: Final = b"iceberg.schema"
+ICEBERG_NOTE: Final = (
+    "the input looks like a data file of an Iceberg table, whose metadata is not read, so deleted rows may be scored: "
+    "export the table as plain Parquet"
+)
+
+
+def open_parquet(file: IO[bytes], unit: str = "ns", metadata: Any = None) -> Any:
+    """A ParquetFile. `unit`: of INT96 timestamps. Raises InvalidArgument, and pyarrow's errors."""
+    import pyarrow.parquet
+
+    file.seek(0)
+    if file.read(4) == b"PARE":
+        raise InvalidArgument("the Parquet file is encrypted, which is not supported: write it without encryption")
+    return pyarrow.parquet.ParquetFile(
+        file,
+        metadata=metadata,
+        buffer_size=BUFFER_BYTES,
+        pre_buffer=False,
+        coerce_int96_timestamp_unit=unit,
+        page_checksum_verification=True,
+    )
+
+
+def is_signed(file: IO[bytes], parquet: Any) -> bool:
+    """Whether a signature follows the footer, as in every file with encrypted columns. Asking for
+    the metadata of such a column aborts the process."""
+    file.seek(-8, io.SEEK_END)
+    return bool(int.from_bytes(file.read(4), "little") != parquet.metadata.serialized_size)
+
+
+def check_not_encrypted(file: IO[bytes], parquet: Any, columns: Iterable[str]) -> None:
+    """Raises InvalidArgument. Only the footer needs to be there."""
+    for name in columns if parquet.num_row_groups and is_signed(file, parquet) else ():
+        try:
+            open_parquet(io.BytesIO(), metadata=parquet.metadata).read_row_group(0, [name], use_threads=False)
+        except OSError as error:  # a plain column fails too, for its missing pages
+            if "decrypt" in str(error).lower():
+                raise InvalidArgument(
+                    f"the column {name!r} is encrypted, which is not supported: leave it out, or write it unencrypted"
+                ) from error
+
+
+def looks_like_iceberg(parquet: Any) -> bool:
+    """Iceberg requires an id for each column, and its Java writers also store their schema."""
+    has_ids = all(b"PARQUET:field_id" in (field.metadata or ()) for field in parquet.schema_arrow)
+    return has_ids or ICEBERG_KEY in (parquet.metadata.metadata or ())
