@@ -47,16 +47,17 @@ def allowed(command: c.Command, actor: Actor, world: World | None = None) -> boo
 
 
 def rows(head: str = "command") -> list[list[str]]:
-    """The table whose first column has that title."""
+    """The table whose first column has that title, with one row for each name in that column."""
     text = PAGE.read_text()
     table = text[text.index(f"| {head} |") :].split("\n\n")[0]
     lines = [line for line in table.splitlines() if "---" not in line]
-    return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
+    grouped = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
+    return [[name, *cells] for names, *cells in grouped for name in names.split(", ")]
 
 
 def test_the_page_has_a_row_and_the_code_a_rule_for_every_command() -> None:
     known = [tag(command) for command in COMMANDS]
-    assert [row[0] for row in rows()[1:]] == known
+    assert sorted(row[0] for row in rows()[1:]) == sorted(known)
     assert [kind.__struct_config__.tag for kind in permissions.RULES] == known
     assert set(permissions.RULES) == set(c.Command.__args__)
 
