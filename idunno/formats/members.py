@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.formats.archive_names import wanted
 from idunno.formats.detection import GZIP_SUFFIX, kind_of_name
+from idunno.models.signature import SPEECH, Signature
 
 _SYSTEM_NAMES: Final = frozenset({"thumbs.db", "ehthumbs.db", "desktop.ini", "icon\r", "@eadir", "$recycle.bin"})
 """Files and folders that Windows, macOS and network disks add, in lower case."""
@@ -36,8 +37,28 @@ RECORDINGS: Final = Media(
     _SIDECARS | {"srt", "vtt", "lrc", "cue", "m3u", "m3u8", "pls", "jpg", "jpeg", "png", "pdf", "doc", "docx", "xlsx"},
     1024**3,  # 100 minutes of a CD's audio
 )
+SHARD: Final = "shard"
+"""The kind of a tar archive whose annotations are no rows. Release 0.4.0 counts them, so a job gets
+this kind only when no such worker is left."""
+_ANNOTATIONS: Final = frozenset(
+    {"cls", "cls2", "class", "count", "index", "inx", "idx", "id", "label", "text", "transcript", "caption", "jsn"}
+    | {"npy", "npz", "ten", "tb", "pt", "pth", "pyd", "pkl", "pickle", "mp", "msg", "msgpack", "cbor", "gz", "parquet"}
+)
+"""The extensions of labels and arrays in WebDataset shards, and of the indexes beside them."""
 _NAMES_SHOWN: Final = 5
 """How many skipped files a warning names."""
+
+
+def media_of(signature: Signature | None) -> Media:
+    return RECORDINGS if signature is not None and signature.task == SPEECH else IMAGES
+
+
+def in_shards(media: Media) -> Media:
+    return media._replace(sidecars=media.sidecars | _ANNOTATIONS)
+
+
+def is_input(name: str, media: Media) -> bool:
+    return is_user_file(name) and extension(name) not in media.sidecars
 
 
 def from_zip(name: str, is_utf8: bool) -> str:
@@ -70,7 +91,7 @@ def choose(names: Sequence[str], media: Media = IMAGES) -> tuple[list[int], str]
     Raises InvalidArgument for an archive of only text files and tables.
     """
     files = [place for place, name in enumerate(names) if is_user_file(name)]
-    inputs = [place for place in files if _extension(names[place]) not in media.sidecars]
+    inputs = [place for place in files if extension(names[place]) not in media.sidecars]
     if len(inputs) == len(files):
         return inputs, ""
     chosen = set(inputs)
@@ -79,7 +100,7 @@ def choose(names: Sequence[str], media: Media = IMAGES) -> tuple[list[int], str]
         f" and {len(others) - _NAMES_SHOWN} more" if len(others) > _NAMES_SHOWN else ""
     )
     if not inputs:
-        hint = ": give a table by itself, or alone in a zip" if media is IMAGES else ""
+        hint = ": give a table by itself, or alone in a zip" if media.name == IMAGES.name else ""
         raise InvalidArgument(f"the archive holds no {media.name}, only {named}{hint}")
     return inputs, f"skipped files that are not {media.name}: {named}"
 
@@ -94,5 +115,5 @@ def is_table(name: str) -> bool:
     return name.lower().endswith(GZIP_SUFFIX) or kind_of_name(name) not in (None, "image", "zip", "tar", "npz")
 
 
-def _extension(name: str) -> str:
+def extension(name: str) -> str:
     return name.rpartition("/")[2].rpartition(".")[2].lower()

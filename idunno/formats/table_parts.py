@@ -9,7 +9,7 @@ import io
 import re
 import zlib
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
@@ -118,6 +118,13 @@ def live_parts(url: str, sizes: Mapping[str, int], dead: Collection[str]) -> tup
     if not live:
         raise InvalidArgument(f"{url} has no parts ({note}): check the prefix, or wait for its writer")
     return live, note
+
+
+def text_parts_note(names: Iterable[str]) -> str:
+    """A note on documents that are named like Spark's parts, which have a text in each line."""
+    parts = [name for name in names if re.fullmatch(r"(.*/)?part-\d[^/]*", name)]
+    advice = "for a row per line, write Parquet or JSON Lines"
+    return f"each .txt file is one row, also {listed(parts)}: {advice}" if parts else ""
 
 
 def _is_hidden(segment: str) -> bool:

@@ -20,13 +20,13 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.memory_files import memory_file
 from idunno.formats.archive_names import wanted as wanted_member
 from idunno.formats.detection import GZIP, HEAD_BYTES, ZSTD, check_not_orc, framing_fault, is_text, kind_of_bytes
-from idunno.formats.members import RECORDINGS
+from idunno.formats.members import IMAGES, RECORDINGS, SHARD, Media, in_shards, media_of
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.arrays.blocks import BlockReader
 from idunno.inputs.common import decompression
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import Origin, Reader, base_of
+from idunno.inputs.common.rows import NoRows, Origin, Reader, base_of
 from idunno.inputs.common.values import as_read
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.legacy import readers
@@ -35,6 +35,7 @@ from idunno.inputs.tables.constants import Constant, inserted, set_apart
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.kept import NoNames
+from idunno.inputs.tables.media import MediaColumn, for_cells
 from idunno.inputs.tables.records import category_columns, head_of_text, infer_columns
 from idunno.inputs.tables.schemas import Reading
 from idunno.inputs.tables.sheets import Sheet
@@ -44,17 +45,29 @@ from idunno.models import results
 from idunno.models.columns import MISSING_MARKERS, PANDAS_MARKERS
 from idunno.models.options import NO_OPTIONS, Options, split_kind
 from idunno.models.plans import Plan
-from idunno.models.signature import IMAGE, JSON, SPEECH, TEXT, Column, Signature, rules_of, takes_files, takes_frame
+from idunno.models.signature import (
+    IMAGE,
+    JSON,
+    SPEECH,
+    TEXT,
+    Column,
+    Signature,
+    rules_of,
+    takes_files,
+    takes_frame,
+    takes_media,
+)
 
 _LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "image": OneImage,
     "zip": ZipArchive,
     "tar": TarArchive,
+    SHARD: TarArchive,
     "npy": readers.Npy,
     "jsonl": readers.JsonLines,
     "csv": readers.Csv,
 }
-KINDS: Final = tuple(_LEGACY_READERS)
+KINDS: Final = tuple(kind for kind in _LEGACY_READERS if kind != SHARD)
 
 _UNSUPPORTED_COMPRESSION: Final = {
     b"BZh": "bzip2",
@@ -64,7 +77,7 @@ _UNSUPPORTED_COMPRESSION: Final = {
 }
 NESTING_MAX: Final = 3
 """An archive can hold itself."""
-IMAGES_HINT: Final = "the model takes images: send the images, or a folder or .zip of them"
+IMAGES_HINT: Final = "the model takes images: send the images, or a folder or .zip of them, or give --column"
 
 
 class _Input(NamedTuple):
@@ -75,6 +88,10 @@ class _Input(NamedTuple):
     want: ColumnSpec
     plan: Plan
     depth: int = 0  # layers of compression around `file`
+
+    @property
+    def has_media_column(self) -> bool:
+        return self.want.is_chosen and takes_media(self.signature)
 
 
 def open_source(
@@ -122,7 +139,7 @@ def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec
     kind, types = split_kind(kind)
     try:
         source = _Input(path, file, kind, signature, want, plan)
-        reader = _open_reader(source)
+        reader = _open_reader(source._replace(signature=for_cells(signature)) if source.has_media_column else source)
         converted = _for_model(reader, source)
         if signature.nulls or signature.training is not None or signature.route or signature.validated:
             converted.origin = Origin(types=types) if types else _origin_of(reader)
@@ -149,6 +166,8 @@ def _for_model(reader: Reader, source: _Input) -> Reader:
     if source.want.header and not isinstance(base_of(reader), Delimited | Sheet):
         reader.close()
         raise InvalidArgument("--names is for delimited text and sheets, and the input is neither: leave it out")
+    if source.has_media_column:
+        return MediaColumn(reader, media_of(source.signature).bytes_max)
     if takes_frame(source.signature) and not isinstance(reader, Typed):
         return Typed(reader, source.signature, Reading(), source.plan.schema)
     return Tensors(reader, source.signature) if isinstance(reader, RecordFile | Columnar) else reader
@@ -174,21 +193,28 @@ def _open_reader(source: _Input) -> Reader:
     if source.depth > NESTING_MAX:
         raise InvalidArgument(f"the input is compressed more than {NESTING_MAX} times: decompress it")
     if takes_files(source.signature) and source.kind not in ("json", "jsonl"):
-        if source.signature.task == SPEECH:
-            return _open_recordings(source)
-        source.file.close()
-        kind = source.kind if source.kind in ("zip", "tar") else "image"
-        return _LEGACY_READERS[kind](_path_of(source))  # these skip no files
+        reader = _open_recordings(source) if source.signature.task == SPEECH else _open_files(source)
+        if source.kind in ("parquet", "arrow"):
+            reader.note = "the model gets the whole table as one file: to score its rows, give --column"
+        return reader
     head = source.file.read(HEAD_BYTES)
     source.file.seek(0)
     return READERS[_format_of(head, source.kind)](source)
 
 
+def _open_files(source: _Input) -> Reader:
+    source.file.close()
+    kind = source.kind if source.kind in ("zip", "tar", SHARD) else "image"
+    return _LEGACY_READERS[kind](_path_of(source))  # these skip no files
+
+
 def _open_recordings(source: _Input) -> Reader:
     with source.file:
         kind = kind_of_bytes(source.file.read(HEAD_BYTES)) or source.kind
-    if kind in ("zip", "tar"):
-        return (ZipArchive if kind == "zip" else TarArchive)(_path_of(source), filtered=True, media=RECORDINGS)
+    if kind in ("tar", SHARD):
+        return _open_tar(source, RECORDINGS)
+    if kind == "zip":
+        return ZipArchive(_path_of(source), filtered=True, media=RECORDINGS)
     return OneImage(_path_of(source), media=RECORDINGS)
 
 
@@ -204,7 +230,7 @@ def _format_of(head: bytes, hint: str) -> str:
         _reject_unsupported(head)
     if (head[:1], head[4:8]) == (b"\0", b"ftyp"):  # the image reader reports a video
         return "image"
-    return hint if hint in ("image", "tar") else "text"
+    return hint if hint in ("image", "tar", SHARD) else "text"
 
 
 def _reject_unsupported(head: bytes) -> None:
@@ -225,8 +251,8 @@ def _path_of(source: _Input) -> str:
     return source.path
 
 
-def _open_tar(source: _Input) -> Reader:
-    return TarArchive(_path_of(source), filtered=True)
+def _open_tar(source: _Input, media: Media = IMAGES) -> Reader:
+    return TarArchive(_path_of(source), filtered=True, media=in_shards(media) if source.kind == SHARD else media)
 
 
 def _open_gzip(source: _Input) -> Reader:
@@ -249,7 +275,8 @@ def _open_columnar(source: _Input) -> Reader:
     file = (
         source.file if source.path else io.BytesIO(decompression.read_all(source.file, "file", "store it uncompressed"))
     )
-    return (source.want.columnar or Columnar)(file, source.signature, source.want)
+    with _hint_images(source.signature):
+        return (source.want.columnar or Columnar)(file, source.signature, source.want)
 
 
 def _open_text(source: _Input) -> Reader:
@@ -309,7 +336,7 @@ def _hint_images(signature: Signature) -> Iterator[None]:
     try:
         yield
     except InvalidArgument as error:
-        if all(spec.meaning != IMAGE for spec in signature.inputs):
+        if isinstance(error, NoRows) or all(spec.meaning != IMAGE for spec in signature.inputs):
             raise
         raise InvalidArgument(f"the input is a table, {IMAGES_HINT} (as a table: {error})") from error
 
@@ -340,6 +367,7 @@ READERS: Final[dict[str, Callable[[_Input], Reader]]] = {
     "image": lambda source: OneImage(_path_of(source)),
     "npy": lambda source: numpy_files.npy(source.path, source.file, source.signature),
     "parquet": _open_columnar,
+    SHARD: _open_tar,
     "sheet": _open_sheet,
     "tar": _open_tar,
     "text": _open_text,
@@ -358,6 +386,7 @@ def open_bytes(
         signature = as_read(signature)
         yield BlockReader(bytes(content), signature, column_spec(signature, options))
         return
+    kind = SHARD if kind == "tar" else kind
     with (
         _as_file(content) as path,
         closing(open_source(path, kind, rules=rules_of(signature), signature=signature, options=options)) as source,

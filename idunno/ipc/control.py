@@ -117,6 +117,7 @@ class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
     signature: Signature | None
     options: bytes
     tail: int = 0  # the copy has the file's size, but only its magic and these last bytes
+    finds_paths: bool = False  # in the piece's column of media, instead of the layout
 
 
 class OpenLog(msgspec.Struct, frozen=True, tag="open-log"):
@@ -248,6 +249,7 @@ class TaskResult(msgspec.Struct, frozen=True, tag="ran"):
 class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
     layout: Layout | None = None  # None: other bytes are needed, which are `ranges` if it is Parquet
     ranges: list[tuple[int, int]] = []  # with a layout: the bytes of Parquet that the piece's rows need
+    paths: dict[str, int] = {}  # each with the first of the piece's rows that holds it
 
 
 class LogOpened(msgspec.Struct, frozen=True, tag="log-opened"):

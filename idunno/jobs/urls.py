@@ -6,6 +6,7 @@ authority, which may hold a secret.
 
 from __future__ import annotations
 
+import posixpath
 import re
 from typing import Final
 
@@ -65,6 +66,19 @@ def join(folder: str, name: str) -> str:
     if ".idunno" in segments:
         raise InvalidArgument(f"{name[:200]!r} is reserved for the system: use a name outside .idunno/")
     return folder + name
+
+
+def resolve(folder: str, path: str) -> str:
+    """The canonical URL of a URL, an absolute path, or a path relative to the folder. It may be
+    outside the folder. Raises InvalidArgument."""
+    if absolute := re.fullmatch(r"(?:file:)?(/[^/].*)", path):  # Spark writes one slash
+        return canonical(FILE + absolute[1])
+    if _SCHEME.match(path) or "://" in path:
+        return canonical(path)
+    path = posixpath.normpath(path)
+    while path.startswith("../") and split(folder)[1]:
+        folder, path = split(folder)[0], path.removeprefix("../")
+    return join(folder, path)
 
 
 def is_dataset_output(value: object) -> bool:

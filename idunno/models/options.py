@@ -26,7 +26,7 @@ class BatchOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     params: dict[str, Any] = {}  # for the model: see Signature.parameters
-    column: str = ""  # the input column that a text model gets
+    column: str = ""  # the input column with the text, image or other file that the model gets
     # The rest applies only to jobs.
     keep: tuple[str, ...] = ()  # the input columns that the results repeat
     keep_all: bool = False

@@ -297,6 +297,13 @@ def takes_files(signature: Signature | None) -> bool:
     return signature is not None and signature.inputs[0].meaning == "file"
 
 
+def takes_media(signature: Signature | None) -> bool:
+    """Whether the model can take an image, a recording or another file as one row."""
+    if signature is None or len(signature.inputs) != 1:
+        return False
+    return signature.inputs[0].meaning in (IMAGE, "file") or signature.image is not None
+
+
 def fits_labels(spec: TensorSpec, count: int) -> bool | None:
     """Whether an output has `count` values per row or per token. None: its width is unknown."""
     if spec.type == JSON or spec.type.startswith(BY_CLASS):

@@ -53,7 +53,9 @@ param_option: Final = click.option(
     metavar="KEY=VALUE",
     help="Pass a parameter to the model. VALUE is JSON, or else a string.",
 )
-column_option: Final = click.option("--column", default="", metavar="NAME", help="The column that a text model gets.")
+column_option: Final = click.option(
+    "--column", default="", metavar="NAME", help="The column with the texts, images or recordings."
+)
 keep_option: Final = click.option(
     "--keep", multiple=True, callback=_columns, metavar="COL[,COL]", help="Repeat these input columns in the table."
 )

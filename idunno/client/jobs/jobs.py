@@ -41,7 +41,7 @@ from idunno.features.tracing.client import join_trace
 from idunno.jobs.datasets.spec import DatasetReport
 from idunno.models import options
 from idunno.models.options import Options
-from idunno.models.signature import takes_files
+from idunno.models.signature import takes_files, takes_media
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,
@@ -311,6 +311,8 @@ class Jobs(Base):
         elif is_file(data):
             source = path_of(data)
         target = await job_target(self, model, deadline)
+        if column and (signature := await target.signature()) and takes_media(signature) and not signature.stepwise:
+            await self._check_upgraded(8, "a column of images or files")
         if params:
             await target.check_params(params)  # before the upload
             batch_size = batch_size or await target.batch_size(params)
@@ -501,7 +503,8 @@ async def _open_input(target: JobTarget, data: Any, chosen: Options) -> tuple[IO
     client, deadline, serving, _ = target
     if isinstance(data, Source):
         source = replace(data, signature=await target.all_columns(), options=chosen)
-        opened = await source.open(any_files=await takes_any_file(client, serving, deadline), deadline=deadline)
+        any_files = not chosen.column and await takes_any_file(client, serving, deadline)
+        opened = await source.open(any_files=any_files, deadline=deadline)
         if isinstance(opened, tuple):
             return opened[0], opened[1], chosen
         with local_copy(data.name, opened) as folder:

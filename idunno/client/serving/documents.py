@@ -1,6 +1,7 @@
 # Several .txt files, or a folder of them, as the input of a text model: each file is one row.
 from __future__ import annotations
 
+import logging
 import os
 from pathlib import Path
 from typing import IO, Any, Final
@@ -9,6 +10,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
 from idunno.client.serving.job_input import files_below, packed
 from idunno.client.serving.tables import write_line
+from idunno.formats.table_parts import text_parts_note
 from idunno.models.signature import Signature, takes_text
 
 FILE_COLUMN: Final = "file"
@@ -32,6 +34,8 @@ def documents_of(data: Any, signature: Signature | None) -> list[tuple[str, Path
 def pack_documents(documents: list[tuple[str, Path]], *, named: bool) -> IO[bytes]:
     """JSON Lines of the texts. `named`: as a table with the files' names. Raises InvalidArgument,
     OSError."""
+    if note := text_parts_note(name for name, _ in documents):
+        logging.getLogger("idunno.client").warning("%s", note)
 
     def write(file: IO[bytes]) -> None:
         for name, path in documents:

@@ -36,7 +36,7 @@ from idunno.formats.archive_names import NUMBERED
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 from idunno.models.columns import by_position
 from idunno.models.options import NO_OPTIONS, Options
-from idunno.models.signature import IMAGE, TOKENS, Signature, row_size, takes_files, takes_text
+from idunno.models.signature import IMAGE, TOKENS, Signature, row_size, takes_files, takes_media, takes_text
 
 ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Image archives have the same limit."""
@@ -207,6 +207,8 @@ def _pack_array(array: Any, signature: Signature | None, chosen: Options) -> tup
 
 
 def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options) -> tuple[IO[bytes], str]:
+    if chosen.column and takes_media(signature) and table.names and (whole := table.to_arrow()) is not None:
+        return packed(lambda file: write_arrow(file, whole)), "arrow"
     for_text = signature is not None and takes_text(signature)
     places = table.names is None or signature is None or _takes_places(signature, len(table.columns))
     needs_names = chosen.keeps_columns or bool(chosen.column)

@@ -14,7 +14,7 @@ from idunno.inputs.common.cells import is_number
 from idunno.inputs.common.rows import Reader
 from idunno.models.columns import by_position, listed
 from idunno.models.options import NO_OPTIONS, Options
-from idunno.models.signature import TEXT, TOKENS, Signature, row_size
+from idunno.models.signature import TEXT, TOKENS, Signature, row_size, takes_media
 
 TEXT_NAMES: Final = frozenset(
     (
@@ -72,8 +72,10 @@ def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSp
     model = ", ".join(map(str, specs))
     is_nested = sizes.count(None) > 1 or any(None in spec.row_shape and len(spec.row_shape) > 1 for spec in specs)
     if options.column:
-        if not signature.stepwise and (len(specs) > 1 or text_mask != (True,) or width not in (1, None)):
-            raise InvalidArgument(f"--column picks the text for a model of one string, but the model takes {model}")
+        if takes_media(signature):
+            text_mask = (True,)
+        elif not signature.stepwise and (len(specs) > 1 or text_mask != (True,) or width not in (1, None)):
+            raise InvalidArgument(f"--column is for a model of one string, image or file, but the model takes {model}")
         names, width, is_nested = (options.column,), 1, False
     inputs = tuple(spec.name for spec in specs)
     return ColumnSpec(

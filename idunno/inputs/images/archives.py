@@ -10,15 +10,28 @@ import struct
 import tarfile
 import zipfile
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from gzip import BadGzipFile, GzipFile
 from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
-from idunno.formats.members import IMAGES, Media, choose, from_tar, from_zip, is_table, is_user_file, valid
+from idunno.formats.members import (
+    IMAGES,
+    Media,
+    choose,
+    extension,
+    from_tar,
+    from_zip,
+    in_shards,
+    is_input,
+    is_table,
+    is_user_file,
+    valid,
+)
 from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Reader, RowId
+from idunno.models.columns import listed
 
 MEMBERS_MAX: Final = 1_000_000
 """The limit of an archive's members. Their index takes about 150 MB in the model process."""
@@ -176,6 +189,23 @@ class _TarMember:
     size: int
 
 
+def tar_files(file: IO[bytes] | GzipFile) -> Iterator[tuple[tarfile.TarInfo, int]]:
+    """Each regular member, with the offset of its end. Raises InvalidArgument, tarfile.TarError."""
+    with tarfile.open(fileobj=_bounded(file, "tar archive"), mode="r:") as archive:
+        for seen, info in enumerate(iter(archive.next, None)):
+            archive.members.clear()  # type: ignore[attr-defined] # tarfile keeps them all: 1 GB for a million
+            if info.size < 0:
+                raise InvalidArgument("the tar archive has a member of negative size")
+            if seen >= MEMBERS_MAX:
+                raise InvalidArgument(f"the archive has more than {MEMBERS_MAX} members: split it")
+            if info.isreg():
+                yield info, archive.offset
+        # tarfile takes a damaged header for the end, and ignores an archive that follows another.
+        is_cut, rest = file.tell() % tarfile.BLOCKSIZE, file.read(2 * tarfile.RECORDSIZE)
+        if is_cut or any(rest[: tarfile.BLOCKSIZE]) or b"ustar" in rest:
+            raise tarfile.ReadError("it has a damaged header, or more members after its end")
+
+
 class TarArchive(Reader):
     """kind "tar": plain or gzip. `note` names the skipped files.
 
@@ -199,25 +229,17 @@ class TarArchive(Reader):
 
     def _index(self, filtered: bool, media: Media) -> list[_TarMember]:
         members: list[_TarMember] = []
-        with tarfile.open(fileobj=_bounded(self._file, "tar archive"), mode="r:") as archive:
-            seen = 0
-            while (info := archive.next()) is not None:
-                archive.members.clear()  # type: ignore[attr-defined] # tarfile keeps them all: 1 GB for a million
-                seen += 1
-                if info.size < 0:
-                    raise InvalidArgument("the tar archive has a member of negative size")
-                if seen > MEMBERS_MAX:
-                    raise InvalidArgument(f"the archive has more than {MEMBERS_MAX} members: split it")
-                if info.isreg() and (filtered or wanted(info.name)):
-                    # The bytes of a sparse member are not contiguous, so it is reported as too
-                    # large.
-                    size = self._bytes_max + 1 if info.issparse() else info.size
-                    name = from_tar(info.name) if filtered else valid(info.name)
-                    members.append(_TarMember(name, info.offset_data, size))
-        if filtered:
-            places, self.note = choose([member.name for member in members], media)
-            members = [members[place] for place in places]
-        return members
+        for info, _ in tar_files(self._file):
+            if filtered or wanted(info.name):
+                # The bytes of a sparse member are not contiguous, so it is reported as too large.
+                size = self._bytes_max + 1 if info.issparse() else info.size
+                name = from_tar(info.name) if filtered else valid(info.name)
+                members.append(_TarMember(name, info.offset_data, size))
+        return self._choose(members, media) if filtered else members
+
+    def _choose(self, members: list[_TarMember], media: Media) -> list[_TarMember]:
+        places, self.note = choose([member.name for member in members], media)
+        return [members[place] for place in places]
 
     def count(self) -> int:
         return len(self._members)
@@ -241,3 +263,21 @@ class TarArchive(Reader):
     def close(self) -> None:
         self._file.close()
         self._raw.close()
+
+
+class Shard(TarArchive):
+    """Members of a dataset's WebDataset shard. Its rows' ids begin with the shard's `name`."""
+
+    def __init__(self, path: str, name: str, media: Media) -> None:
+        self._name = name
+        super().__init__(path, filtered=True, media=in_shards(media))
+
+    def _choose(self, members: list[_TarMember], media: Media) -> list[_TarMember]:
+        """The note names no member, so that all splits have the same one."""
+        if others := sorted({extension(member.name) for member in members} & media.sidecars):
+            self.note = f"skipped members that are not {media.name}: {listed([f'*.{one}' for one in others])}"
+        return [member for member in members if is_input(member.name, media)]
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        chunk = super().read(first, last, Budget())  # a split may be a whole compressed shard
+        return Chunk([f"{self._name}/{name}" for name in chunk.ids], chunk.rows)

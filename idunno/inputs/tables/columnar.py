@@ -45,6 +45,8 @@ WRONG_PYARROW: Final = (
 class Columnar(Reader):
     """A columnar file, read by row group or record batch."""
 
+    batch_rows = BATCH_ROWS  # the most rows of Parquet that are decoded at a time
+
     def __init__(self, file: IO[bytes], signature: Signature, want: ColumnSpec) -> None:
         try:
             import pyarrow.ipc
@@ -184,7 +186,7 @@ class Columnar(Reader):
                 )
             parquet = open_parquet(self._file, "us", self._parquet.metadata)
             coarse[name] = parquet.read_row_group(number, [name], use_threads=False)[name].combine_chunks()
-        for batch in batches_of_group(self._parquet, number, self._columns):
+        for batch in batches_of_group(self._parquet, number, self._columns, self.batch_rows):
             for name, column in coarse.items():
                 batch = batch.set_column(batch.schema.get_field_index(name), name, column.slice(first, len(batch)))
             first += len(batch)

@@ -25,10 +25,10 @@ SPILL_BYTES: Final = 1024 * 1024 * 1024
 larger group is decoded from its start again for each such piece."""
 
 
-def batches_of_group(parquet: Any, number: int, columns: list[str]) -> Iterator[Any]:
+def batches_of_group(parquet: Any, number: int, columns: list[str], rows_max: int = BATCH_ROWS) -> Iterator[Any]:
     """These columns of one row group of a ParquetFile, in batches of bounded size."""
     group = parquet.metadata.row_group(number)
-    rows = max(1, min(BATCH_ROWS, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
+    rows = max(1, min(rows_max, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
     pages_bytes = _pages_bytes(map(group.column, leaves_of(parquet, columns)))
     if pages_bytes <= PAGES_BYTES_MAX:
         yield from parquet.iter_batches(rows, [number], columns, use_threads=False)

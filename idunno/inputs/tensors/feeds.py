@@ -312,6 +312,10 @@ def _split(value: object, specs: Sequence[TensorSpec]) -> list[object]:
     """A row's value, with one part for each input. Raises RowError."""
     if isinstance(value, Bad):
         raise RowError(value.error)
+    if specs[0].meaning == IMAGE and (
+        isinstance(value, bytes) or (isinstance(value, dict) and value.keys() == {"bytes", "path"})
+    ):
+        raise RowError(raw_inputs.NEEDS_COLUMN)
     names = [spec.name for spec in specs]
     if isinstance(value, Mapping):
         if all(name in value for name in names):

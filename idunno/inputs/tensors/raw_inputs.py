@@ -18,6 +18,7 @@ from idunno.inputs.common.values import RowError
 from idunno.inputs.images.decoding import decode
 from idunno.models.signature import IMAGE, JSON, TEXT, Column, Signature
 
+NEEDS_COLUMN: Final = "is a row of a table, and the model takes images: name their column with --column"
 PIXELS_KEPT: Final = 32_000_000
 """Decoded pixels kept for a chunk: 128 MB. Later images stay encoded until the model is called."""
 
@@ -94,6 +95,8 @@ class _Images:
             row = from_base64(row)
         if not isinstance(row, EncodedImage | bytes | dict):
             raise RowError("holds numbers, the model takes images: send image files")
+        if isinstance(row, dict) and row.keys() != {"b64"}:
+            raise RowError(NEEDS_COLUMN)
         content = _read_file(row)
         image = decode(content, "RGB")
         self._pixels += image.width * image.height

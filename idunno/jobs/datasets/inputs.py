@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument, NotReady
 from idunno.formats import commit_markers, members, table_parts
 from idunno.formats.detection import kind_of_name
+from idunno.formats.members import media_of
 from idunno.formats.table_parts import Value
 from idunno.jobs import urls
 from idunno.jobs.datasets.delta import DeltaInput
@@ -15,7 +17,12 @@ from idunno.jobs.datasets.pieces import Kind
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.store import SPECIAL, Entry
 from idunno.models.columns import listed
-from idunno.models.signature import IMAGE, SPEECH, Signature, takes_files, takes_text
+from idunno.models.signature import IMAGE, Signature, takes_files, takes_media, takes_text
+
+_TABLES: Final = ("parquet", "csv", "json", "jsonl")
+_METADATA: Final = re.compile(r"(.*/)?metadata\.(parquet|csv|jsonl)")
+"""The table that describes a folder of images or recordings, in Hugging Face's layout."""
+_PACKED: Final = (".parquet", ".arrow", ".tar", ".tar.gz", ".tgz", ".zip")
 
 
 class Listing(NamedTuple):
@@ -49,11 +56,9 @@ def folder_of(name: str) -> str:
     return name[: name.rfind("/") + 1]
 
 
-def media_of(signature: Signature | None) -> members.Media:
-    return members.RECORDINGS if signature is not None and signature.task == SPEECH else members.IMAGES
-
-
-def select_inputs(listing: Listing, signature: Signature | None, selection: Selection) -> Inputs:
+def select_inputs(
+    listing: Listing, signature: Signature | None, selection: Selection, *, has_media_column: bool = False
+) -> Inputs:
     """Raises InvalidArgument."""
     url, is_one = listing.folder, listing.is_one_file
     files = [
@@ -69,8 +74,9 @@ def select_inputs(listing: Listing, signature: Signature | None, selection: Sele
     files = [file for file in files if selection.takes(file.name)]
     if not files:
         raise InvalidArgument(f"no file in {url} passes --include, --exclude and --where: check them")
+    files, kind, skipped = _packed_media(files, signature, has_media_column)
     empty = {file.name for file in files if not file.size}
-    kind, note = _grouped_kind(files, signature, is_one), ""
+    kind, note = _grouped_kind(files, signature, is_one) if kind is None else kind, ""
     if kind == "media" and (not takes_files(signature) or media_of(signature) is members.RECORDINGS):
         places, note = members.choose([file.name for file in files], media_of(signature))
         files = [files[place] for place in places]
@@ -85,6 +91,7 @@ def select_inputs(listing: Listing, signature: Signature | None, selection: Sele
         kind = _table_kind(url, files)
         if listing.may_have_log and kind == "parquet":
             note = "; ".join(filter(None, (note, table_parts.UNCHECKED_LOG)))
+    note = "; ".join(filter(None, (skipped, note, _whole_files_note(kind, files))))
     for file in files:
         urls.join(url, file.name)
         if file.version == SPECIAL:
@@ -96,6 +103,48 @@ def select_inputs(listing: Listing, signature: Signature | None, selection: Sele
     selection.check_keys(table_parts.folder_values(files[0].name))
     empty.difference_update(file.name for file in files)
     return Inputs(url, kind, files, dict(zip(examples, partitions, strict=True)), note, empty=sorted(empty))
+
+
+def _packed_media(
+    files: list[Entry], signature: Signature | None, has_column: bool
+) -> tuple[list[Entry], Kind | None, str]:
+    """A media model's inputs, their kind if they are tables or shards, and a note on the others."""
+    if not takes_media(signature):
+        return files, None, ""
+    media, kinds = media_of(signature), {file: kind_of_name(file.name) for file in files}
+    metadata = [file for file in files if _METADATA.fullmatch(file.name)]
+    if has_column:
+        tables = [file for file in files if kinds[file] in _TABLES]
+        parts = [file for file in tables if kinds[file] == "parquet" and not _METADATA.fullmatch(file.name)]
+        chosen = parts or metadata or tables or [file for file in files if "." not in file.name.rpartition("/")[2]]
+        if chosen:
+            return chosen, "", _others_note("files beside the tables are read only if a row names them", files, chosen)
+    elif not takes_files(signature) or media is members.RECORDINGS:
+        annotated = members.in_shards(media)
+        shards = [file for file in files if kinds[file] == "tar"]
+        has_loose = any(
+            kinds[file] != "tar" and file.name not in ("LICENSE", "README") and members.is_input(file.name, annotated)
+            for file in files
+        )
+        if shards and not has_loose:
+            return shards, "shards", _others_note("skipped files that are not shards", files, shards)
+        if metadata and has_loose and not takes_files(signature):
+            loose = [file for file in files if not _METADATA.fullmatch(file.name)]
+            return loose, None, _others_note("skipped tables, whose rows --column file_name would score", files, loose)
+    return files, None, ""
+
+
+def _others_note(text: str, files: Sequence[Entry], chosen: Sequence[Entry]) -> str:
+    others = sorted({file.name for file in files} - {file.name for file in chosen})
+    return f"{text}: {listed(others)}" if others else ""
+
+
+def _whole_files_note(kind: Kind, files: Sequence[Entry]) -> str:
+    """A note on files that are one row each, although they seem to hold many."""
+    names = (file.name for file in files)
+    if kind == "media" and (packed := [name for name in names if name.lower().endswith(_PACKED)]):
+        return f"each file is one row, also {listed(packed)}: give --column for a table's rows, and unpack an archive"
+    return table_parts.text_parts_note(names) if kind == "documents" else ""
 
 
 def _grouped_kind(files: Sequence[Entry], signature: Signature | None, is_one: bool) -> Kind:
@@ -137,7 +186,7 @@ def _tables(listing: Listing, chosen: Sequence[Entry], selection: Selection) -> 
 def _table_kind(url: str, files: Sequence[Entry]) -> Kind:
     kinds = {file.name: kind for file in files if (kind := kind_of_name(file.name))}
     for name, kind in kinds.items():
-        if kind not in ("parquet", "csv", "json", "jsonl"):
+        if kind not in _TABLES:
             beside = next((f" beside {other}" for other in kinds if kinds[other] != kind), "")
             raise InvalidArgument(
                 f"{url}{name} cannot be part of a dataset{beside}: give a folder of only Parquet, CSV or JSON Lines "

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -15,10 +15,11 @@ from idunno.models.plans import Verdict
 from idunno.models.signature import Column
 
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
-Kind: TypeAlias = Literal["", "parquet", "csv", "jsonl", "media", "documents"]
+Kind: TypeAlias = Literal["", "parquet", "csv", "jsonl", "media", "documents", "shards"]
 """Of an input's files. "": tables whose names do not show their format."""
 GROUPED: Final = ("media", "documents")
 """Each file of these kinds is one row."""
+WITHOUT_COLUMNS: Final = (*GROUPED, "shards")
 INTERACTING: Final = (
     "the model's rows affect each other, so its results would depend on how the input is split: use --per-file if "
     "each file is a unit, or set batch = false in model.toml to run each row by itself"
@@ -45,6 +46,20 @@ class Span(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     text: TextRange | None = None
 
 
+class Place(NamedTuple):
+    """Where a file is in a local copy."""
+
+    offset: int
+    size: int
+
+
+class Referenced(msgspec.Struct, frozen=True):
+    """The local copy of the files that a column of media names."""
+
+    path: str
+    places: dict[str, Place | str]  # by the path in a cell; a string is the error of its rows
+
+
 class Piece(msgspec.Struct, frozen=True):
     """What one local copy holds: rows of a table, or small files one after another."""
 
@@ -54,6 +69,7 @@ class Piece(msgspec.Struct, frozen=True):
     partition: dict[str, Value] = {}  # the columns that its folders name
     delta_schema: bytes = b""  # of the Delta table that has the file
     deletion_vector: bytes = b""  # `span` counts only the rows that it leaves
+    referenced: Referenced | None = None  # of a table with a column of media
 
 
 class Types(msgspec.Struct, frozen=True, omit_defaults=True):

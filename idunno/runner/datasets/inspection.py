@@ -18,11 +18,16 @@ from idunno.inputs.tables.json_files import NotJson
 from idunno.ipc.control import Inspect, Inspected
 from idunno.jobs.datasets.pieces import Layout, Span, TextRange
 from idunno.models import options
+from idunno.runner.datasets.media import paths_in, shard_layout
 from idunno.runner.datasets.reading import open_table
 
 
 def inspect(request: Inspect) -> Inspected:
     """Raises InvalidArgument."""
+    if request.finds_paths:
+        return Inspected(paths=paths_in(request))
+    if request.piece.kind == "shards":
+        return Inspected(shard_layout(request))
     try:
         return _footer(request) if request.tail else Inspected(_text(request))
     except NoRows:

@@ -19,7 +19,7 @@ from idunno.formats.values import Values, values_of
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.jobs.datasets.notes import Notes
-from idunno.jobs.datasets.pieces import GROUPED, Scoring
+from idunno.jobs.datasets.pieces import WITHOUT_COLUMNS, Scoring
 from idunno.models.results import Block
 from idunno.runner.datasets.delta.vectors import deleted_rows
 from idunno.runner.datasets.input_types import as_fixed, schema_of
@@ -27,6 +27,8 @@ from idunno.runner.datasets.reading import check_columns
 from idunno.runner.encoders.blocks import output_columns
 from idunno.runner.interface.model import Rejected, Results
 
+MEDIA_GROUP_ROWS: Final = 32
+"""The size of a row group that repeats the input's images or recordings."""
 LINES_CELLS: Final = 100_000
 """So many cells of JSON Lines are Python objects at once."""
 
@@ -70,6 +72,8 @@ class PartEncoder:
         self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(schema))))
         deleted = deleted_rows(scoring.piece.deletion_vector)
         self._gaps = deleted - np.arange(len(deleted))  # how many rows are left before each deleted one
+        if scoring.piece.referenced and fold_name(scoring.spec.column) in (fold_name(one.name) for one in self._kept):
+            self._group_rows = self._group_rows if scoring.piece.referenced.places else MEDIA_GROUP_ROWS
         self._tables: list[pa.Table] = []
         self._sink = io.BytesIO()
         self._writer: Any = None
@@ -111,7 +115,8 @@ class PartEncoder:
     def check_some_fit(self, rows: int) -> None:
         """Check that some of the split's `rows` have reached the model. Raises InvalidArgument."""
         piece = self._scoring.piece
-        if self.unread == rows > 1 and not (piece.span and piece.span.first) and piece.kind not in GROUPED:
+        are_files = piece.kind in WITHOUT_COLUMNS or piece.referenced is not None  # each fails by itself
+        if self.unread == rows > 1 and not (piece.span and piece.span.first) and not are_files:
             raise InvalidArgument(f"no row fits the model; the first {self.first_error}")
 
     def _ids(self, ids: Sequence[RowId]) -> list[pa.Array]:

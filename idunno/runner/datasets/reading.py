@@ -11,17 +11,20 @@ from itertools import accumulate
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
+from idunno.formats.members import media_of
 from idunno.formats.table_parts import TypedText
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Layer, NoRows, Reader, base_of
 from idunno.inputs.common.values import as_read
 from idunno.inputs.formats import open_by_content
+from idunno.inputs.images.archives import Shard
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines
+from idunno.inputs.tables.media import MediaColumn
 from idunno.inputs.tables.typed import Typed
-from idunno.jobs.datasets.pieces import GROUPED, Piece
+from idunno.jobs.datasets.pieces import GROUPED, Piece, Referenced
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.plans import Plan
@@ -81,7 +84,16 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
         raise InvalidArgument(f"its content is not {piece.kind or 'Parquet, CSV or JSON Lines'}")
     if piece.span is not None and piece.span.text is not None and isinstance(base, RecordFile):
         base.begin_at(piece.span.text.head)
+    if isinstance(opened, MediaColumn) and piece.referenced is not None:
+        opened.file_at = partial(_referenced_file, piece.referenced)
     return opened
+
+
+def _referenced_file(files: Referenced, path: str) -> EncodedImage | Bad:
+    if isinstance(place := files.places.get(path, "has no bytes, against the statistics in the table's footer"), str):
+        return Bad(place)
+    with open(files.path, "rb", buffering=0) as file:
+        return EncodedImage(os.pread(file.fileno(), place.size, place.offset))
 
 
 def check_columns(own: Collection[object], fixed: Collection[object], *, may_lack: bool = False) -> None:
@@ -119,7 +131,9 @@ class SplitReader(Layer):
             raise InvalidArgument("it has other rows than the manifest says: score all files again with --all")
 
     def _open(self) -> Reader:
-        path, piece, _, _ = self._arguments
+        path, piece, signature, _ = self._arguments
+        if piece.kind == "shards":
+            return Shard(path, piece.files[0][0], media_of(signature))
         if piece.kind in GROUPED:
             return FileGroup(path, piece.files, as_text=piece.kind == "documents")
         try:

@@ -37,9 +37,9 @@ COUNT_ROWS: Final = 128
 def survey(model: BatchedModel, request: Survey, sources: Sources, in_thread: InThread) -> Surveyed:
     """The bytes that `plan_job` will read. A file with an index of its rows need not be there as a
     whole, unless its cells decide the types of a DataFrame, or truncated rows are counted."""
-    signature = model.signature
-    reads_all = takes_frame(signature) or takes_files(signature) or model.truncation is not None
-    if reads_all or not request.rules or options.decode(request.options).api or not has_index(request.path, EDGE_BYTES):
+    signature, chosen = model.signature, options.decode(request.options)
+    reads_all = takes_frame(signature) or (takes_files(signature) and not chosen.column) or model.truncation is not None
+    if reads_all or not request.rules or chosen.api or not has_index(request.path, EDGE_BYTES):
         return Surveyed()
     source = sources.open(request, signature, rules_of(signature), Plan())
     index = in_thread(source.plan).index

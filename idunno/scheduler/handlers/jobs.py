@@ -23,6 +23,7 @@ from idunno.coordinator.state_machine.schema.commands import SINCE, CancelJob, F
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.formats.members import SHARD
 from idunno.models import options
 from idunno.scheduler.api.applications import GET_PIPELINE, FoundPipeline, GetPipeline
 from idunno.scheduler.api.calls import (
@@ -123,13 +124,14 @@ class JobCalls(Handlers):
             machine.roster.require_version(7, RETENTION)
         if request.application:
             job_targets.check_upgraded(machine)
+        is_shard = request.input_kind == "tar" and machine.roster.machine_version >= 8
         command = SubmitJob(
             job=request.job,
             model=request.model,
             application=request.application,
             input_name=request.input_name,
             input_version=request.input_version,
-            input_kind=request.input_kind,
+            input_kind=SHARD if is_shard else request.input_kind,
             batch_size=request.batch_size,
             options=supported_options(machine, request.options),
             kept_ms=request.kept_ms,

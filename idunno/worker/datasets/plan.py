@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument
 from idunno.base.tasks import for_each
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
@@ -23,7 +23,7 @@ from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.delta import has_log
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
-from idunno.jobs.datasets.pieces import GROUPED, Layout
+from idunno.jobs.datasets.pieces import GROUPED, WITHOUT_COLUMNS, Layout
 from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, check_history
 from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost, RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
@@ -49,10 +49,18 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     if has_log(listing.files):
         inputs = await delta_inputs(run, listing)
     else:
-        inputs = await offload(lambda: select_inputs(listing, run.signature, run.selection))
-    if inputs.kind in GROUPED and (spec.column or spec.names or set(spec.keep) - {"file", *inputs.keys}):
+        inputs = await offload(
+            lambda: select_inputs(listing, run.signature, run.selection, has_media_column=run.has_media_column)
+        )
+    if run.has_media_column or inputs.kind == "shards":
+        try:
+            run.runs.coordinator.machine.roster.require_version(8, "a dataset of shards, or with a column of media,")
+        except Conflict as error:  # no other attempt would end differently
+            raise InvalidArgument(str(error)) from error
+    if inputs.kind in WITHOUT_COLUMNS and (spec.column or spec.names or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument(
-            "each file of this input is one row, which has no columns: leave out --keep, --column and --names"
+            "each file of this input is one row, which has no columns: leave out --keep, --column and --names, or "
+            "give --column with a table that holds or names the files"
         )
     source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await _last_manifest(run, output)
     model = _model_name(run)
@@ -144,6 +152,7 @@ def _warm_up(run: Run, inputs: Inputs, splits: int) -> None:
     nodes = sorted((worker.node for worker in _workers(run)), key=lambda node: (node != run.node, node))[:splits]
     if nodes and not run.spec.dry_run:
         reads_footers = inputs.kind in ("", "parquet") and any(file.size > SMALL_BYTES for file in inputs.files)
+        reads_footers |= run.has_media_column
         run.runs.warm_up(nodes, WarmUp(run.record.job, splits // len(nodes), reads_footers))
 
 

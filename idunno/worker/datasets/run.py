@@ -15,6 +15,7 @@ from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import splits_file
 from idunno.coordinator.state_machine.schema.records import JobRecord
+from idunno.jobs import urls
 from idunno.jobs.datasets.delta import DeltaInput
 from idunno.jobs.datasets.manifest import Outcomes
 from idunno.jobs.datasets.pieces import Kind, options_of
@@ -23,7 +24,7 @@ from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.datasets.stored_plan import Split, StoredPlan
 from idunno.jobs.store import Stores
 from idunno.models import options
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, takes_media
 from idunno.scheduler.core.common.messages import Lease
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.sdfs.client.file_client import FileClient
@@ -137,6 +138,7 @@ class Run:
         self.spec = msgspec.json.decode(record.dataset.spec, type=DatasetSpec)
         self.selection = Selection(self.spec)
         self.options = options.encode(options_of(self.spec))
+        self.has_media_column = bool(self.spec.column) and takes_media(self.signature)
         self.store = runs.stores.of(record.client)
         self.scratch = scratch
         self.output = Output(self.store, self.spec.output, self.scratch, lambda: runs.confirm(lease))
@@ -157,4 +159,11 @@ class Run:
             self.runs.inspectors,
             self._others,
             delta,
+            self._check_reference if self.has_media_column else None,
         )
+
+    async def _check_reference(self, folder: str) -> None:
+        """Files that a table names need the same rights as an input. Raises PermissionDenied."""
+        spec = self.spec
+        if not urls.contains(spec.input, folder):
+            await self.runs.stores.check(self.record.client, folder, spec.output, share_results=spec.share_results)

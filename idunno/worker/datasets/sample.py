@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable, from_code
 from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets.inputs import Inputs, folder_of
-from idunno.jobs.datasets.pieces import GROUPED, Layout, Piece, Span
-from idunno.jobs.datasets.sizing import RowCost
+from idunno.jobs.datasets.pieces import GROUPED, Layout, Piece, Place, Span
+from idunno.jobs.datasets.sizing import GROUP_FILES_MAX, SPLIT_BYTES, RowCost
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.store import Entry
 from idunno.worker.datasets.source import SMALL_BYTES, Source
@@ -23,6 +23,8 @@ from idunno.worker.datasets.source import SMALL_BYTES, Source
 TABLES: Final = 8
 FILES: Final = 36
 """Of those that are one row each; also the most tables that are tried."""
+MEDIA_ROWS: Final = 1_000
+"""The most rows of a column of media that are sampled in each table."""
 OUTAGES_MAX: Final = 3
 """After so many files, the store counts as down. Each has taken all its retries."""
 BYTES: Final = 4 * 1024**2
@@ -54,7 +56,8 @@ async def sample(
     """
     hurried_per_byte = hurried_rows / max(1, sum(file.size for file in inputs.files))
     first = list(islice(spread(inputs.files, failed), TABLES))
-    is_small = inputs.kind not in GROUPED and all(0 < file.size <= SMALL_BYTES for file in first)
+    is_plain = inputs.kind not in GROUPED and source.check_reference is None
+    is_small = is_plain and all(0 < file.size <= SMALL_BYTES for file in first)
     if is_small and (result := await _sample_small(source, inputs, spec, first, run, hurried_per_byte)):
         return result
     outages_max = OUTAGES_MAX - 1 if is_small else OUTAGES_MAX  # that attempt may have met one
@@ -77,7 +80,9 @@ async def sample(
                 files = iter([*copies.without_rows, *files])
                 continue
         file_bytes, fetched_bytes = (max(1, size) / copies.rows for size in (copies.file_bytes, copies.fetched_bytes))
-        return sampled, RowCost(sampled.row_ns / 1e9, file_bytes, fetched_bytes, sampled.output_bytes)
+        return sampled, RowCost(
+            sampled.row_ns / 1e9, file_bytes, fetched_bytes + copies.referenced_bytes, sampled.output_bytes
+        )
 
 
 async def _sample_small(
@@ -115,6 +120,7 @@ class _Copies:
         self.pieces: list[tuple[str, Piece]] = []
         self.without_rows: list[Entry] = []  # only their footers were copied
         self.rows = self.file_bytes = self.fetched_bytes = 0  # of all that was counted
+        self.referenced_bytes = 0  # of the file that a row names
 
     async def add_group(self, files: Iterator[Entry]) -> list[IdunnoError]:
         group = list(islice(files, 1))
@@ -152,6 +158,8 @@ class _Copies:
         blocks = len(layout.rows) if layout.text or spec.per_file else 1
         size = sum(layout.sizes[:blocks])
         span = None if spec.per_file else Span(0, sum(layout.rows[:blocks]), layout.text)
+        if self._source.check_reference is not None:
+            span = Span(0, min(MEDIA_ROWS, sum(layout.rows[:blocks])), layout.text)
         if self.pieces and self._inputs.kind == "parquet" and self._copied_bytes + size > BYTES:
             span, size = Span(0, 0), 0
             self.without_rows.append(file)
@@ -160,9 +168,13 @@ class _Copies:
         self.rows += sum(layout.rows)
         self.file_bytes += layout.text.end if layout.text else file.size
         self.fetched_bytes += sum(layout.sizes)
+        if (referenced := self.pieces[-1][1].referenced) is not None and referenced.places:
+            sizes = [place.size for place in referenced.places.values() if isinstance(place, Place)]
+            self._copied_bytes += sum(sizes)
+            # Each file takes requests, so a split has no more of them than a group of loose ones.
+            self.referenced_bytes = max(
+                self.referenced_bytes, sum(sizes) // max(1, len(sizes)), SPLIT_BYTES // GROUP_FILES_MAX
+            )
 
     async def add(self, files: Sequence[Entry], piece: Piece) -> None:
-        path = await self._stack.enter_async_context(self._source.scratch.file())
-        piece = await self._source.with_vector(piece)
-        await self._source.copy(files, piece, path)
-        self.pieces.append((self._source.scratch.disk.local_path(path), piece))
+        self.pieces.append(await self._stack.enter_async_context(self._source.local_copy(files, piece, is_sample=True)))

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -12,14 +12,16 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.formats import commit_markers, table_parts
 from idunno.formats.detection import HEAD_BYTES
+from idunno.formats.members import media_of
 from idunno.formats.table_parts import Value
 from idunno.ipc.control import Inspect, Inspected
 from idunno.jobs import urls
 from idunno.jobs.datasets.delta import DeltaInput, StoredFile
-from idunno.jobs.datasets.inputs import Listing, media_of
-from idunno.jobs.datasets.pieces import GROUPED, Kind, Layout, Piece, Span, TextRange
+from idunno.jobs.datasets.inputs import Listing, folder_of
+from idunno.jobs.datasets.pieces import GROUPED, Kind, Layout, Piece, Referenced, Span, TextRange
 from idunno.jobs.store import ABSENT, Copy, Entry, Store
 from idunno.models.signature import Signature
+from idunno.worker.datasets import references
 from idunno.worker.datasets.inspector import Inspector
 from idunno.worker.storage.scratch import Scratch
 
@@ -28,6 +30,7 @@ TAIL_BYTES: Final = 64 * 1024
 SMALL_BYTES: Final = 4 * TAIL_BYTES
 """Such a file arrives sooner in one request than its needed columns in three."""
 SAMPLE_BYTES: Final = 1024**2
+SAMPLE_PATHS: Final = 64
 WINDOW_BYTES: Final = 64 * 1024**2
 """So much of a text file is scanned at a time."""
 COPY_BYTES_MAX: Final = 4 * 1024**3
@@ -96,6 +99,7 @@ class Source(NamedTuple):
     inspectors: Inspectors
     others: Sequence[Signature | None] = ()  # of further models that read the same copy
     delta: DeltaInput | None = None
+    check_reference: Callable[[str], Awaitable[None]] | None = None  # set for a column of media: see `locate`
 
     def piece(self, files: Sequence[Entry], partition: dict[str, Value], span: Span | None = None) -> Piece:
         most = media_of(self.signature).bytes_max if self.kind in GROUPED else None
@@ -115,6 +119,43 @@ class Source(NamedTuple):
             await self._fetch_stored(file.vector_file, [(vector.start, vector.end, 0)], path)
             return replace(piece, deletion_vector=await self.scratch.disk.read_all(path, bytes_max=VECTOR_BYTES_MAX))
 
+    @asynccontextmanager
+    async def local_copy(
+        self, files: Sequence[Entry], piece: Piece, *, is_sample: bool = False
+    ) -> AsyncIterator[tuple[str, Piece]]:
+        """Hold a copy of the piece and of the files that it names: its path, and what it holds."""
+        piece = await self.with_vector(piece)
+        async with self.scratch.file() as path:
+            await self.copy(files, piece, path)
+            local = self.scratch.disk.local_path(path)
+            if self.check_reference is None:
+                yield local, piece
+                return
+            async with self.scratch.file() as target:
+                yield local, await self._with_referenced(piece, local, target, is_sample)
+
+    async def _with_referenced(self, piece: Piece, local: str, target: str, is_sample: bool) -> Piece:
+        """A sample, which begins at the table's first row, is cut off after a few files."""
+        assert self.check_reference is not None
+        request = Inspect(local, piece, self.signature, self.options, finds_paths=True)
+        rows = (await self.inspectors.footers.inspect(request)).paths
+        folder, paths = self.folder + ("" if self.delta else folder_of(piece.files[0][0])), list(rows)
+        wanted = paths[:SAMPLE_PATHS] if is_sample else paths
+        found = await references.locate(
+            self.store, folder, wanted, media_of(self.signature).bytes_max, self.check_reference
+        )
+        offsets = [0, *accumulate(0 if isinstance(one, str) else one.file.size for one in found.values())]
+        if is_sample:
+            found = {path: found[path] for path, at in zip(found, offsets, strict=False) if at < 4 * SAMPLE_BYTES}
+        elif offsets[-1] > COPY_BYTES_MAX:
+            raise InvalidArgument(
+                f"one split names more than {COPY_BYTES_MAX >> 30} GiB: run with a small --batch-size and --all"
+            )
+        if piece.span is not None and len(found) < len(paths):
+            piece = replace(piece, span=replace(piece.span, last=rows[paths[len(found)]]))
+        places = await references.fetch(self.store, found, target)
+        return replace(piece, referenced=Referenced(self.scratch.disk.local_path(target), places))
+
     async def copy(self, files: Sequence[Entry], piece: Piece, path: str) -> None:
         """Make `path` hold the piece."""
         file = files[0]
@@ -123,7 +164,8 @@ class Source(NamedTuple):
             offsets = accumulate((one.size for one in wanted), initial=0)
             await self._fetch([Copy(one, 0, one.size, at) for one, at in zip(wanted, offsets, strict=False)], path)
         elif piece.span is not None and (text := piece.span.text) is not None:
-            await self._fetch([Copy(file, 0, text.head, 0), Copy(file, text.start, text.end, text.head)], path)
+            head = [Copy(file, 0, text.head, 0)] if text.head else []
+            await self._fetch([*head, Copy(file, text.start, text.end, text.head)], path)
         elif file.size > SMALL_BYTES and (footer := await self._footer(file, piece, path)) is not None:
             tail = file.size - TAIL_BYTES  # which is there already
             ranges = list(footer.ranges)

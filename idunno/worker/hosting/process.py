@@ -64,6 +64,7 @@ from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
 from idunno.ipc.spawn import STACK_SIGNAL, ending
 from idunno.ipc.start_slots import StartSlots
+from idunno.jobs.datasets.pieces import Piece
 from idunno.models import model_toml
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.web import SHUTDOWN_S, WEB
@@ -294,8 +295,12 @@ class ChildRunner:
     async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled:
         if isinstance(request, FixOutputs):
             return await self._call(request, Sampled, "run a sample", timeout_s)
-        kept = SOURCES_MAX + len(request.copies)
-        copies = [(await self._files.share_input(path, kept), piece) for path, piece in request.copies if self.alive]
+        kept = SOURCES_MAX + sum(2 if piece.referenced else 1 for _, piece in request.copies)
+        copies = [
+            (await self._files.share_input(path, kept), await self._shared_piece(piece, kept))
+            for path, piece in request.copies
+            if self.alive
+        ]
         return await self._call(replace(request, copies=copies), Sampled, "run a sample", timeout_s)
 
     async def answer(self, rows: bytes, kind: str, *, timeout_s: float) -> Answered:
@@ -326,11 +331,18 @@ class ChildRunner:
 
     async def _shared(self, request: Survey | Count | Run | Inspect | OpenLog) -> Request:
         """The request, with the path at which the sandbox can read its input."""
+        if isinstance(request, Count | Run) and (split := request.split) is not None:
+            request = replace(request, split=replace(split, piece=await self._shared_piece(split.piece)))
         return replace(request, path=await self._files.share_input(request.path)) if self.alive else request
 
     async def _take_output(self, path: str, size: int) -> None:
         if size and not await self._files.take_output(path, size):
             await self._fail_protocol(f"it reported an output of {size} bytes, but did not write it")
+
+    async def _shared_piece(self, piece: Piece, kept: int = SOURCES_MAX) -> Piece:
+        if (files := piece.referenced) is None or not files.places or not self.alive:
+            return piece
+        return replace(piece, referenced=replace(files, path=await self._files.share_input(files.path, kept)))
 
     def _begin_log(self, version: int, folder: str) -> None:
         """Paths are shortened to those that the model's owner knows."""

@@ -94,11 +94,10 @@ class DatasetInput:
             raise InvalidArgument(split.error)
         table = DeltaInput(plan.delta_schema, split.delta_files) if plan.delta_schema else None
         source = run.source(plan.folder, plan.kind, table)
-        piece = await source.with_vector(source.piece(split.inputs, split.partition, split.span))
-        scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version, split.part == plan.checked_part)
-        async with run.scratch.file() as path:
-            await source.copy(split.inputs, piece, path)
+        piece = source.piece(split.inputs, split.partition, split.span)
+        async with source.local_copy(split.inputs, piece) as (path, piece):
+            scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version, split.part == plan.checked_part)
             try:
-                yield InputFile(run.scratch.disk.local_path(path), piece.kind, run.options, scoring, plan.row_s)
+                yield InputFile(path, piece.kind, run.options, scoring, plan.row_s)
             except RowsInteract as error:
                 raise RowsInteract(INTERACTING) from error

@@ -23,6 +23,8 @@ MODELS = {
     "inverse": "import os\ndef predict(batch: list[dict]):\n"
     "    return [1 / r['x'] if r['x'] != 13 else os._exit(9) for r in batch]",
     "length": "def predict(batch: list[str]):\n    return [len(text) for text in batch]",
+    "grey": "from PIL import Image\ndef predict(batch: list[Image.Image]):\n"
+    "    return [one.getpixel((0, 0))[0] for one in batch]",
     "size": "def predict(batch: list[bytes]):\n    return [len(content) for content in batch]",
 }
 

@@ -74,7 +74,7 @@ class DeltaFile(Columnar):
             if self._starts[number] == self._starts[number + 1]:  # all deleted, so it was not fetched
                 first = self._firsts[number + 1]
                 continue
-            for stored in batches_of_group(self._parquet, number, self._stored_columns()):
+            for stored in batches_of_group(self._parquet, number, self._stored_columns(), self.batch_rows):
                 batch = pa.record_batch([self._column(stored, name) for name in self._columns], names=self._columns)
                 start, end = np.searchsorted(self._deleted, (first, first + len(stored)))
                 if start < end:

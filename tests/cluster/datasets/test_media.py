@@ -1,0 +1,89 @@
+"""Images in tables, behind paths and in shards, on a real node."""
+
+from __future__ import annotations
+
+import gzip
+
+import pandas as pd
+import pytest
+
+from tests.unit.inputs.test_media_columns import png, shard
+
+
+def outputs(lake):
+    return lake.table()["output"].fillna(-1).tolist()
+
+
+def test_struct_has_bytes_paths_and_bad_cells(lake):
+    lake.put("day=1/b.png", png(2))
+    cells = [None, None, {"bytes": png(1), "path": "b.png"}, {"bytes": None, "path": "b.png"}, {"bytes": b"x"}]
+    lake.put("day=1/a.parquet", {"id": range(5), "image": cells})
+    lake.run("grey", column="image", keep=["id", "day"], batch_size=2)
+    assert (lake.table()["id"].tolist(), outputs(lake)) == ([0, 1, 2, 3, 4], [-1, -1, 1, 2, -1])
+    lake.run("size", column="image", keep_all=True)
+    assert outputs(lake) == [-1, -1, len(png(1)), len(png(2)), 1]
+
+
+@pytest.mark.parametrize("suffix", ["parquet", "csv", "jsonl"])
+def test_image_folder_with_metadata(lake, suffix):
+    names = [f"images/{at:03}.png" for at in range(100)]
+    for at, name in enumerate(names):
+        lake.put(f"train/{name}", png(at))
+    lake.put(f"train/metadata.{suffix}", {"file_name": names[::-1], "label": ["cat", "dog"] * 50})
+    lake.run("grey", column="file_name", keep=["label"], batch_size=30)
+    assert outputs(lake) == list(range(100))[::-1]
+    lake.run("grey")
+    assert outputs(lake) == list(range(100))
+    assert "metadata" in lake.info.note
+
+
+def test_paths_are_read_only_within_locations(lake, tmp_path):
+    inside, outside = lake.folder / "a.png", tmp_path / "a.png"
+    inside.write_bytes(png(1))
+    outside.write_bytes(png(9))
+    (lake.folder / "link.png").symlink_to(outside)
+    (lake.folder / "links").symlink_to(tmp_path)
+    good = ["../a.png", str(inside), f"file://{inside}"]
+    bad = [str(outside), "../link.png", "../links/a.png", "../../../a.png", "https://example.invalid/a", "late.png"]
+    lake.put("a.parquet", {"path": good + bad})
+    lake.run("grey", column="path")
+    assert outputs(lake) == [1] * 3 + [-1] * 6
+    lake.put("late.png", png(2))
+    assert lake.run("grey", column="path").scored == 0
+    lake.run("grey", column="path", retry_errors=True)
+    assert outputs(lake)[-1] == 2
+
+
+def test_results_of_private_files_are_shared_only_on_request(lake):
+    lake.put("a.png", png(1))
+    lake.put("a.csv", {"path": [str(lake.input / "a.png")]})
+    lake.deploy("grey")
+    lake.client.put(lake.input / "a.csv", "paths/a.csv")
+    arguments = {"column": "path", "output": "sdfs:paths-out/"}
+    assert "--share-results" in lake.client.infer("grey", "sdfs:paths/", **arguments).wait().reason
+    assert lake.client.infer("grey", "sdfs:paths/", share_results=True, **arguments).wait().done == 1
+
+
+def test_members_of_shards_are_rows(lake):
+    lake.put("0.tar", shard(range(200)))
+    lake.put("1.tar.gz", gzip.compress(shard(range(200, 250))))
+    lake.put("0.parquet", {"key": [0]})
+    lake.run("grey", batch_size=40)
+    assert outputs(lake) == list(range(250))
+    assert lake.table()["file"][201] == "1.tar.gz/201.png"
+    info = lake.client.infer("grey", lake.input / "0.tar").wait()
+    assert (info.done, info.errors) == (200, 0)
+    lake.run("size")
+    assert len(lake.table()) == 3
+    assert "0.tar" in lake.info.note
+
+
+def test_ordinary_job_takes_a_file_or_a_frame(lake):
+    frame = pd.DataFrame({"id": [7, 8, 9], "image": [png(1), None, png(3)]})
+    lake.put("a.parquet", frame)
+    lake.deploy("grey")
+    for data in (lake.input / "a.parquet", frame):
+        job = lake.client.infer("grey", data, column="image", keep=["id"])
+        lake.client.save_results(job, lake.folder / "scores.parquet")
+        found = pd.read_parquet(lake.folder / "scores.parquet")
+        assert found[["id", "output"]].fillna(-1).to_numpy().tolist() == [[7, 1], [8, -1], [9, 3]]
