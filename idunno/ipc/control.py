@@ -121,11 +121,12 @@ class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
 
 
 class OpenLog(msgspec.Struct, frozen=True, tag="open-log"):
-    """Write the Snapshot of a Delta table to `out_path`. It needs no model."""
+    """Write the Snapshot of a Delta table, or a Commit, to `out_path`. It needs no model."""
 
     readers: list[Signature | None] = []  # of the models that read the table
     options: bytes = b""
-    path: str = ""  # has files of the log, one after another
+    change_bytes: int = 0  # if it is an output
+    path: str = ""  # has a Change, files of the log and the ends of parts, one after another
     files: list[tuple[str, int]] = []  # their names and sizes
     out_path: str = ""
 
@@ -254,7 +255,7 @@ class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
 
 class LogOpened(msgspec.Struct, frozen=True, tag="log-opened"):
     size: int = 0  # bytes written
-    sidecars: list[str] = []  # the request must be repeated with these files too
+    needed: list[str] = []  # the request must be repeated with these files too
 
 
 class Sampled(msgspec.Struct, frozen=True, tag="sampled"):

@@ -37,7 +37,7 @@ from idunno.cli.common.table_options import (
 )
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.client.jobs.connectors import Target, source_of
-from idunno.client.tables.formats import JSON_LINES
+from idunno.client.tables.formats import FORMATS, JSON_LINES
 from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.datasets import cli as datasets
 from idunno.features.training.cli import cancel_training, refuse_training, trainings_as_jobs
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 @click.option("--query", default="", metavar="SQL", help="The rows to read, if INPUT is a database.")
 @output_option
 @table_option
-@format_option
+@click.option("--format", type=click.Choice([*FORMATS, "delta"]), help="The format, whatever FILE is called.")
 @keep_option
 @click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
 @column_option

@@ -16,6 +16,8 @@ FORMATS: Final = ("csv", "parquet", "xlsx", JSON_LINES)
 
 def format_of(path: str | PurePath, given: str | None = None) -> str:
     """`given`, or else the format that the suffix names. Raises InvalidArgument."""
+    if given == "delta":
+        raise InvalidArgument("only a dataset job writes Delta Lake: see `idunno docs delta-lake`")
     if given and given not in FORMATS:
         raise InvalidArgument(f"{given!r} is not a format for results: use {', '.join(FORMATS)}")
     suffix = PurePath(path).suffix.lower().removeprefix(".")

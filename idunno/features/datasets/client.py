@@ -48,8 +48,8 @@ def spec_of(
     """With canonical URLs. Raises InvalidArgument, TooLarge."""
     if not isinstance(output, str) or not is_dataset_output(output):
         raise InvalidArgument(f"the output of a dataset job is a folder, with its final slash: give {FOLDERS}")
-    if format not in ("", "parquet", "csv", "jsonl"):
-        raise InvalidArgument(f"a dataset job cannot write {format}: choose parquet, csv or jsonl")
+    if format not in ("", "parquet", "csv", "jsonl", "delta"):
+        raise InvalidArgument(f"a dataset job cannot write {format}: choose parquet, csv, jsonl or delta")
     if unknown := sorted(fields.keys() - set(DatasetSpec.__struct_fields__)):
         raise InvalidArgument(f"a dataset job has no option {unknown[0]}: see `idunno docs datasets`")
     if isinstance(fields.get("max_errors"), int | float):  # so that 5 and "5" are the same schedule

@@ -36,7 +36,9 @@ def schedule() -> None:
     help="When it runs: 'MINUTE HOUR DAY MONTH WEEKDAY', or a name such as @daily.",
 )
 @click.option("--timezone", "time_zone", type=TEXT, metavar="ZONE", help="Such as Europe/Berlin. [default: UTC]")
-@click.option("--format", type=click.Choice(["parquet", "csv", "jsonl"]), help="Of the results. [default: parquet]")
+@click.option(
+    "--format", type=click.Choice(["parquet", "csv", "jsonl", "delta"]), help="Of the results. [default: parquet]"
+)
 @click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task. [default: chosen by their cost]")
 @keep_option
 @click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")

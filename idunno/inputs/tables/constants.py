@@ -52,6 +52,15 @@ def inserted(items: Sequence[T], constants: Sequence[Constant], added: Sequence[
     return result
 
 
+def key_type(name: str) -> Any:
+    """The Arrow type of a TypedText. Raises ValueError."""
+    import pyarrow
+
+    if digits := re.fullmatch(r"decimal128\((\d+), ?(\d+)\)", name):
+        return pyarrow.decimal128(*map(int, digits.groups()))
+    return pyarrow.timestamp("us", "UTC") if "UTC" in name else pyarrow.type_for_alias(name)
+
+
 def scalar_of(value: Value) -> Any:
     """A key's value as an Arrow scalar. Raises InvalidArgument."""
     import pyarrow
@@ -59,11 +68,7 @@ def scalar_of(value: Value) -> Any:
     if not isinstance(value, TypedText):
         return pyarrow.scalar(value)
     try:
-        if digits := re.fullmatch(r"decimal128\((\d+), ?(\d+)\)", value.type):
-            kind = pyarrow.decimal128(*map(int, digits.groups()))
-        else:
-            kind = pyarrow.timestamp("us", "UTC") if "UTC" in value.type else pyarrow.type_for_alias(value.type)
-        return pyarrow.scalar(value.text).cast(kind)
+        return pyarrow.scalar(value.text).cast(key_type(value.type))
     except ValueError as error:
         raise InvalidArgument(f"its partition's value {value.text[:80]!r} is not {value.type}") from error
 

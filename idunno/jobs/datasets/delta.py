@@ -23,6 +23,8 @@ LOG_FILE: Final = re.compile(
     r"_delta_log/(?P<version>[0-9]{20})"
     r"(?P<checkpoint>\.checkpoint(\.[0-9]{10}\.(?P<parts>[0-9]{10})|\.[0-9a-f-]{36})?)?\.(json|parquet)"
 )
+RUN_TAG: Final = re.compile(r"\.run-[0-9a-f]{16}(?=\.[0-9]+\.parquet$)")
+"""In the name of a table's part, which must never be used again."""
 _ESCAPED: Final = re.compile(r"""[\x00-\x1f\x7f-\x9f"#%'*/:=?\\{\[\]^]""")
 """In the name of a partition's folder, as by Hive."""
 
@@ -81,6 +83,43 @@ class DeltaInput(NamedTuple):
     files: dict[str, DataFile]  # by the input's name
     keys: Mapping[str, str] = {}
     columns: str = ""
+
+
+class TablePart(msgspec.Struct, frozen=True, gc=False):
+    """A part that an output's table is to have."""
+
+    name: str
+    size: int
+    rows: int
+    partition: dict[str, str | None]
+
+
+class Change(msgspec.Struct, frozen=True):
+    """The wanted state of an output's table. Without a job, the table is only checked."""
+
+    overwrites: bool  # also what other programs have committed
+    job: str = ""
+    keys: dict[str, str] = {}  # each with its type, as in the manifest
+    parts: list[TablePart] = []
+    untouched: list[str] = []  # parts that are neither added nor removed
+
+    def added_to(self, live: Iterable[LiveFile]) -> list[TablePart]:
+        paths = {file.path for file in live}
+        return [part for part in self.parts if part.name not in paths]
+
+
+class Commit(msgspec.Struct, frozen=True):
+    """The files that make a Change. Each is empty if it is not needed."""
+
+    paths: list[str] = []  # of the table's files, if it was only checked
+    entry: bytes = b""
+    checkpoint: bytes = b""
+
+
+def examples(parts: Iterable[TablePart]) -> list[str]:
+    """The smallest part of each run. All parts of one run have the same columns."""
+    by_size = sorted(parts, key=lambda part: -part.size)
+    return list({"".join(RUN_TAG.findall(part.name)): part.name for part in by_size}.values())
 
 
 def short_hash(value: object) -> str:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.jobs import urls
+from idunno.jobs.datasets.delta import LOG_FILE
 from idunno.jobs.datasets.notes import Note
 from idunno.jobs.datasets.pieces import Natural, Span, Types
 from idunno.jobs.datasets.sizing import RowCost
@@ -47,6 +48,7 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     error: str = ""  # why it is still pending
     task: int | None = None  # that writes it, until the run has committed
     is_orphan: bool = False  # its inputs are gone
+    partition: dict[str, str | None] | None = None  # for the log of a Delta table
     notes: dict[str, Natural] | None = None  # counts by cause
     is_recent: bool = False  # reports cover it, until a run scores others after a successful one
 
@@ -66,13 +68,17 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     parts: list[Part] = []
 
     @property
+    def is_delta(self) -> bool:
+        return self.options.get("format") == "delta"
+
+    @property
     def options_hash(self) -> str:
         return hashlib.sha256(msgspec.json.encode((self.options, self.types), order="sorted")).hexdigest()[:16]
 
 
 def is_output_name(name: str) -> bool:
     """Whether runs write files of such a name."""
-    return name.rpartition("/")[2] in (MANIFEST, SUCCESS) or _PART_NAME.fullmatch(name) is not None
+    return name.rpartition("/")[2] in (MANIFEST, SUCCESS) or bool(_PART_NAME.fullmatch(name) or LOG_FILE.search(name))
 
 
 def options_of_parts(spec: DatasetSpec, kind: str, keys: Iterable[str]) -> dict[str, Any]:
@@ -163,6 +169,8 @@ def all_pending(manifest: Manifest) -> Manifest:
 def check_owns(manifest: Manifest | None, folder: str, files: Iterable[Entry]) -> None:
     """Raises InvalidArgument if the folder has other files. Hidden ones, such as .DS_Store, are
     left alone."""
+    if manifest is not None and manifest.is_delta:  # only the files in its log count
+        return
     own = set() if manifest is None else {MANIFEST, SUCCESS, *manifest.removed, *(part.name for part in manifest.parts)}
     for file in files:
         if (file.name not in own or file.version == SPECIAL) and not file.name.rpartition("/")[2].startswith("."):

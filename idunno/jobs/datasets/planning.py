@@ -11,6 +11,8 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
+from idunno.formats.table_parts import TypedText, Value
+from idunno.jobs.datasets.delta import RUN_TAG
 from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import Manifest, Part, part_name
 from idunno.jobs.datasets.outcome import first_of, obsolete_parts
@@ -50,6 +52,7 @@ class Planner:
         self._spec, self._inputs, self._manifest, self._output = spec, inputs, manifest, output
         self._recipe = manifest.model, manifest.options_hash
         self._files = {file.name: file for file in inputs.files}
+        self._keys = inputs.keys if manifest.is_delta else {}
         self._is_grouped = inputs.kind in GROUPED
         self.dropped: set[str] = set()
         """Inputs that are gone from groups which are written again. That deletes their rows."""
@@ -76,9 +79,9 @@ class Planner:
                 f"the input needs more than {SPLITS_MAX:,} parts: score its folders one by one, or raise --batch-size"
             )
         # What has failed before goes last, so that it cannot end the run before the rest is tried.
-        failed = {part.name for part in self._manifest.parts if part.error}
+        failed = {_stem(part.name) for part in self._manifest.parts if part.error}
         pending = sorted(
-            (part for part in parts.values() if part.state == "pending"), key=lambda part: part.name in failed
+            (part for part in parts.values() if part.state == "pending"), key=lambda part: _stem(part.name) in failed
         )
         parts |= {part.name: replace(part, task=task) for task, part in enumerate(pending)}
         others = [self._left_over(part) for part in self._manifest.parts if part.name not in parts]
@@ -87,9 +90,12 @@ class Planner:
         return RunPlan(manifest, self._splits(pending), self._report(manifest, pending))
 
     def _pending(self, name: str, inputs: list[Entry], span: Span | None = None, error: str = "") -> Part:
-        return Part(
-            name, "pending", inputs, *self._recipe, span, rows=self._had_rows.get(inputs[0].name, 0), error=error
-        )
+        rows, partition = self._had_rows.get(inputs[0].name, 0), None
+        if self._manifest.is_delta:
+            first, _, number = _stem(name).rpartition(".")
+            name = f"{first}.run-{self._manifest.plan}.{number}.parquet"
+            partition = {key: _text(self._inputs.partitions[folder_of(inputs[0].name)][key]) for key in self._keys}
+        return Part(name, "pending", inputs, *self._recipe, span, rows=rows, error=error, partition=partition)
 
     def _is_current(self, part: Part) -> bool:
         if self._spec.all or (self._spec.retry_errors and part.row_errors) or part.state != "done":
@@ -124,11 +130,12 @@ class Planner:
                 continue
             gone = {file.name for file in part.inputs if file.name not in self._files}
             is_same = present == [file for file in part.inputs if self._spec.delete or file.name not in gone]
+            has_results = part.name in self._output or (self._manifest.is_delta and part.rows)  # under an older name
             if is_same and self._is_current(part):
                 yield replace(part, is_orphan=False)
-            elif part.name in self._output and (emptied := _emptied(part.inputs, present)):
+            elif has_results and (emptied := _emptied(part.inputs, present)):
                 yield self._pending(part.name, part.inputs, error=f"{min(emptied)}: {EMPTIED}")
-            elif gone and not self._spec.delete and part.name in self._output:
+            elif gone and not self._spec.delete and has_results:
                 raise InvalidArgument(
                     f"{part.name} must be scored again, and would lose the row of {min(gone)}, which is gone: move "
                     "that part elsewhere to keep it, or leave out --no-delete"
@@ -243,7 +250,11 @@ def _emptied(before: Iterable[Entry], now: Iterable[Entry]) -> set[str]:
 
 
 def _stem(name: str) -> str:
-    return name.rpartition(".")[0]
+    return RUN_TAG.sub("", name).rpartition(".")[0]
+
+
+def _text(value: Value) -> str | None:
+    return value.text if isinstance(value, TypedText) else None if value is None else str(value)
 
 
 def _are_consecutive(spans: Sequence[Span | None]) -> bool:

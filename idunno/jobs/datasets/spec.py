@@ -25,7 +25,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     column: str = ""
     names: tuple[str, ...] = ()  # the columns of CSV files that have no header
     params: dict[str, Any] = {}
-    format: Literal["parquet", "csv", "jsonl"] = "parquet"
+    format: Literal["parquet", "csv", "jsonl", "delta"] = "parquet"
     escape_formulas: bool = True
     schema: dict[str, str] = {}  # the types of input columns and outputs, as in "float64" or "string[]"
     per_file: bool = False  # each file is one call of the model
@@ -46,6 +46,8 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
 
 def option_of_version_8(spec: DatasetSpec) -> str:
     """An option in use that nodes of 0.4.0 would ignore; "" if there is none."""
+    if spec.format == "delta":
+        return "--format delta"
     used = (field.name for field in msgspec.structs.fields(spec) if getattr(spec, field.name) != field.default)
     return next((f"--{name.replace('_', '-')}" for name in used if name not in _IN_VERSION_7), "")
 

@@ -21,6 +21,7 @@ from idunno.inputs.common.rows import RowId
 from idunno.jobs.datasets.notes import Notes
 from idunno.jobs.datasets.pieces import WITHOUT_COLUMNS, Scoring
 from idunno.models.results import Block
+from idunno.runner.datasets.delta.files import as_stored, storable
 from idunno.runner.datasets.delta.vectors import deleted_rows
 from idunno.runner.datasets.input_types import as_fixed, schema_of
 from idunno.runner.datasets.reading import check_columns
@@ -80,7 +81,9 @@ class PartEncoder:
         self.notes = Notes()
         self.unread = 0  # rows that never reached the model
         self.first_error = ""  # of those
-        if scoring.spec.format == "parquet":
+        if scoring.spec.format == "delta":
+            schema = pa.schema({field.name: storable(field.name, field.type) for field in schema})
+        if scoring.spec.format in ("parquet", "delta"):
             self._writer = writers.parquet_writer(self._sink, schema)
         elif scoring.spec.format == "csv":
             self._writer = writers.batch_writer(self._sink, "csv", schema, scoring.spec.escape_formulas)
@@ -153,6 +156,8 @@ class PartEncoder:
         for batch in table.slice(0, self._group_rows).combine_chunks().to_batches():
             if self._writer is None:
                 self._sink.writelines(_json_lines(batch))
+            elif self._scoring.spec.format == "delta":
+                self._writer.write(as_stored(batch, self._writer.schema))
             else:
                 self._writer.write(batch)
 

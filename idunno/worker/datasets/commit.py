@@ -18,6 +18,7 @@ from idunno.jobs.datasets.inputs import select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.spec import DatasetReport
 from idunno.jobs.store import Entry
+from idunno.worker.datasets.delta import publish
 from idunno.worker.datasets.run import Run
 from idunno.worker.datasets.source import list_input
 from idunno.worker.storage import stored_files
@@ -38,7 +39,10 @@ async def commit_run(run: Run) -> CommitDataset:
     error = error or await offload(lambda: outcome.excess_errors(manifest, run.spec))
     try:
         await offload(lambda: manifests.check_owns(manifest, run.spec.output, output.values()))
-        manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys(), has_failed=bool(error))
+        if manifest.is_delta:
+            manifest, deleted = await _commit_table(run, manifest, output, has_failed=bool(error))
+        else:
+            manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys(), has_failed=bool(error))
     except InvalidArgument as refusal:
         error = error or str(refusal)
     if error and SUCCESS in output:  # of an earlier attempt, or of a worker that was frozen
@@ -105,3 +109,16 @@ async def _delete_obsolete(
     files = [output[name] for name in (*manifest.removed, *(part.name for part in obsolete)) if name in output]
     await run.output.delete(files)
     return outcome.without(manifest, obsolete), files
+
+
+async def _commit_table(
+    run: Run, manifest: Manifest, output: Mapping[str, Entry], *, has_failed: bool
+) -> tuple[Manifest, list[Entry]]:
+    """A failed run commits nothing. No file is deleted: readers of older versions need them."""
+    obsolete = outcome.obsolete_parts(manifest, run.selection, delete=run.spec.delete and not has_failed)
+    obsolete = [part for part in obsolete if not (has_failed and part.version)]
+    manifest = replace(outcome.without(manifest, obsolete), removed=[])
+    if not has_failed:
+        await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
+        await publish(run, manifest, output)
+    return manifest, [output[part.name] for part in obsolete if part.name in output]

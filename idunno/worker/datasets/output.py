@@ -10,6 +10,7 @@ from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, PermissionDenied
 from idunno.jobs import urls
+from idunno.jobs.datasets.delta import LOG
 from idunno.jobs.datasets.manifest import BYTES_MAX, MAGIC, MANIFEST
 from idunno.jobs.store import ABSENT, SPECIAL, Copy, Entry, Store
 from idunno.worker.storage.scratch import Scratch
@@ -17,6 +18,17 @@ from idunno.worker.storage.scratch import Scratch
 log = logging.getLogger("idunno.worker")
 
 DELETES_AT_ONCE: Final = 256
+
+
+async def delta_table_above(store: Store, url: str) -> str:
+    """The folder of a Delta table around a file or folder; "" if the user sees none."""
+    folder, name = urls.split(url)
+    with suppress(PermissionDenied):
+        while name:
+            if await store.list(folder + LOG):
+                return folder
+            folder, name = urls.split(folder)
+    return ""
 
 
 class Output:
@@ -42,7 +54,13 @@ class Output:
         return await self._head(self._folder, file, min(file.size, len(head))) == head
 
     async def check_not_nested(self) -> None:
-        """Raises InvalidArgument if a folder above is an output, as far as the owner may look."""
+        """Raises InvalidArgument if a folder above is an output or a Delta table, as far as the
+        owner may look."""
+        if table := await delta_table_above(self._store, self._folder):
+            raise InvalidArgument(
+                f"{self._folder} is inside the Delta table {table}, whose VACUUM would delete it: choose a folder "
+                "beside it"
+            )
         folder, name = urls.split(self._folder)
         with suppress(PermissionDenied):
             while name:
@@ -55,13 +73,15 @@ class Output:
         async with self._scratch.file(content) as path:
             return Entry(name, len(content), await self._put(name, path, replaces.version if replaces else ABSENT))
 
-    async def write_part(self, name: str, path: str, replaces: str) -> str:
+    async def write_part(self, name: str, path: str, replaces: str, *, is_final: bool) -> str:
         """Returns its version. An earlier attempt, or a task of an earlier run, may have written
-        it since the plan."""
+        it since the plan. `is_final`: that one stays, since a Delta log may name it by now."""
         try:
             return await self._put(name, path, replaces)
         except Conflict:
             present = await self.stat(name)
+        if present is not None and is_final:
+            return present.version
         if present is not None and present.size == await self._scratch.size(path):
             async with self._scratch.file() as other:
                 await self._store.fetch(self._folder, [Copy(present, 0, present.size, 0)], other)

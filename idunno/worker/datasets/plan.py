@@ -11,12 +11,14 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument
+from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import for_each
+from idunno.base.text import join_notes
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
+from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
@@ -30,7 +32,8 @@ from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
-from idunno.worker.datasets.delta import delta_inputs
+from idunno.worker.datasets.delta import delta_inputs, is_published
+from idunno.worker.datasets.output import delta_table_above
 from idunno.worker.datasets.run import Run, WarmUp
 from idunno.worker.datasets.sample import RunSample, sample
 from idunno.worker.datasets.source import SMALL_BYTES, Source, list_input
@@ -52,17 +55,18 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         inputs = await offload(
             lambda: select_inputs(listing, run.signature, run.selection, has_media_column=run.has_media_column)
         )
+        if inputs.kind == "parquet" and (table := await delta_table_above(run.store, spec.input)):
+            warning = f"the input is inside the Delta table {table}, and may hold deleted rows: {DELTA_ADVICE}"
+            inputs = inputs._replace(note=join_notes(inputs.note, warning))
     if run.has_media_column or inputs.kind == "shards":
-        try:
-            run.runs.coordinator.machine.roster.require_version(8, "a dataset of shards, or with a column of media,")
-        except Conflict as error:  # no other attempt would end differently
-            raise InvalidArgument(str(error)) from error
+        run.require_version(8, "a dataset of shards, or with a column of media,")
     if inputs.kind in WITHOUT_COLUMNS and (spec.column or spec.names or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument(
             "each file of this input is one row, which has no columns: leave out --keep, --column and --names, or "
             "give --column with a table that holds or names the files"
         )
     source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await _last_manifest(run, output)
+    is_visible = spec.format != "delta" or await is_published(run, last, output)
     model = _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
     if inputs.delta is not None:
@@ -99,7 +103,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     note = "; ".join(filter(None, (inputs.note, untouched, note)))
     done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
     staged = await offload(lambda: manifests.staged_files(output.values()))
-    is_complete = SUCCESS in output and last is not None and not last.plan
+    is_complete = is_visible and SUCCESS in output and last is not None and not last.plan
     if spec.dry_run:
         return done
     if is_complete and plan.splits:
@@ -181,6 +185,8 @@ async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | No
     empty, or the output of this input."""
     folder, offload = run.spec.output, run.runs.offload
     if MANIFEST not in output:
+        if has_log(output.values()):
+            raise InvalidArgument(f"{folder} is a Delta table that no dataset job has made: choose an empty folder")
         manifests.check_owns(None, folder, output.values())
         await run.output.check_not_nested()
         return None
@@ -188,6 +194,9 @@ async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | No
     last = await offload(lambda: manifests.decode(content, folder))
     if last.input != run.spec.input.removesuffix("/"):
         raise InvalidArgument(f"{folder} has the results of another input, {last.input[:200]}: choose another output")
+    if last.is_delta != (run.spec.format == "delta"):
+        found = "is a Delta table: add --format delta" if last.is_delta else "has plain files: leave out --format delta"
+        raise InvalidArgument(f"{folder} {found}, or choose another output")
     await offload(lambda: manifests.check_owns(last, folder, output.values()))
     record, outcomes, notes = run.runs.coordinator.machine.ledger.find(last.job), None, None
     if last.plan and record is not None and record.dataset is not None and record.dataset.output == folder:

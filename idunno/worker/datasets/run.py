@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotReady
 from idunno.base.ids import NodeId
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -142,6 +142,13 @@ class Run:
         self.store = runs.stores.of(record.client)
         self.scratch = scratch
         self.output = Output(self.store, self.spec.output, self.scratch, lambda: runs.confirm(lease))
+
+    def require_version(self, since: int, what: str) -> None:
+        """Raises InvalidArgument below this state machine version, so that no attempt follows."""
+        try:
+            self.runs.coordinator.machine.roster.require_version(since, what)
+        except Conflict as error:
+            raise InvalidArgument(str(error)) from error
 
     async def split(self) -> tuple[StoredPlan, Split]:
         """The run's plan, and the task's split in it."""

@@ -79,7 +79,7 @@ class DatasetParts:
             raise InvalidArgument(EMPTIED)
         if not result.size:  # JSON Lines without a row
             await run.scratch.clear(path)
-        version = await run.output.write_part(split.part, path, split.replaces)
+        version = await run.output.write_part(split.part, path, split.replaces, is_final=run.spec.format == "delta")
         notes, machine = Notes(), run.runs.coordinator.machine
         notes.extend(result.notes if machine.roster.machine_version >= NOTES_SINCE else [])
         known = run.dataset.notes

@@ -1,7 +1,8 @@
-"""Reads a Parquet file of a Delta table as the table's log describes it."""
+"""The Parquet files of Delta tables: how the log makes them read, and the types they can have."""
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
@@ -16,7 +17,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.formats.parquet_files import open_parquet
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.tables.columnar import Columnar
-from idunno.inputs.tables.constants import scalar_of
+from idunno.inputs.tables.constants import key_type, scalar_of
 from idunno.inputs.tables.row_groups import batches_of_group
 from idunno.jobs.datasets.pieces import Piece
 from idunno.models.signature import Signature
@@ -24,6 +25,8 @@ from idunno.runner.datasets.delta.vectors import deleted_rows
 
 MAPPING: Final = b"mapping"
 """In the metadata of a snapshot's schema: the mode of its column mapping."""
+_WIDER: Final = {"uint8": "int16", "uint16": "int32", "uint32": "int64", "uint64": "decimal128(20, 0)"}
+_ALIKE: Final = {"halffloat": "float32", "date64[ms]": "date32", "null": "string"}
 _FIELD_ID: Final = b"PARQUET:field_id"
 
 
@@ -121,3 +124,41 @@ def _plain(kind: Any) -> Any:
     if pa.types.is_map(kind):
         return pa.map_(_plain(kind.key_type), _plain(kind.item_type))
     return pa.list_(_plain(kind.value_type)) if pa.types.is_list(kind) else kind
+
+
+def storable(name: str, kind: Any) -> Any:
+    """The type of Delta Lake that holds a column's values. Raises InvalidArgument."""
+    if isinstance(kind, pa.BaseExtensionType):
+        return storable(name, kind.storage_type)
+    if pa.types.is_struct(kind):
+        return pa.struct({field.name: storable(name, field.type) for field in kind})
+    if pa.types.is_map(kind):
+        return pa.map_(storable(name, kind.key_type), storable(name, kind.item_type))
+    if hasattr(kind, "value_type"):
+        item = storable(name, kind.value_type)
+        return item if pa.types.is_dictionary(kind) else pa.list_(item)
+    if pa.types.is_timestamp(kind):
+        return pa.timestamp("us", kind.tz and "UTC")
+    if pa.types.is_decimal(kind) and kind.precision <= 38:
+        return pa.decimal128(kind.precision, kind.scale)
+    if pa.types.is_time(kind) or pa.types.is_duration(kind) or pa.types.is_decimal(kind):
+        raise _unstorable(name, f"it is {kind}")
+    if pa.types.is_fixed_size_binary(kind):
+        return pa.binary()
+    return key_type(other) if (other := (_WIDER | _ALIKE).get(str(kind))) else kind
+
+
+def as_stored(batch: Any, schema: Any) -> Any:
+    """The batch with `storable` types. Raises InvalidArgument, as for nanoseconds."""
+    columns = []
+    for column, field in zip(batch.columns, schema, strict=True):
+        try:
+            columns.append(column if column.type == field.type else column.cast(field.type))
+        except pa.ArrowException as error:
+            raise _unstorable(field.name, error) from None
+    return pa.record_batch(columns, schema=schema)
+
+
+def _unstorable(name: str, why: object) -> InvalidArgument:
+    option = shlex.quote(f"{name}=string")
+    return InvalidArgument(f"Delta Lake cannot store the column {name!r} ({why}): keep it with --schema {option}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
@@ -18,7 +18,7 @@ from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.values import as_read
 from idunno.ipc.control import LogOpened, OpenLog
-from idunno.jobs.datasets.delta import LOG_FILE, SIDECARS, LiveFile, Snapshot, short_hash
+from idunno.jobs.datasets.delta import LOG, LOG_FILE, SIDECARS, Change, Commit, LiveFile, Snapshot, examples, short_hash
 from idunno.models import options
 from idunno.models.columns import listed
 from idunno.models.signature import takes_frame, takes_raw
@@ -30,6 +30,8 @@ READER_FEATURES: Final = frozenset(
 )
 LAGGING_FEATURES: Final = frozenset({"coordinatedCommits", "managedCommit"})
 """They bind only writers, but the log in the table's folder may lack the newest commits."""
+CHECKPOINT_INTERVAL: Final = 10
+"""Commits, as in Spark. Every run copies the log from its last checkpoint on."""
 _KEY_TYPES: Final = {"float": "float32", "date32[day]": "date32"}
 
 
@@ -43,18 +45,28 @@ def open_log(request: OpenLog) -> LogOpened:
     with tempfile.TemporaryDirectory() as folder, open(request.path, "rb") as copy:
         root = Path(folder)
         (root / SIDECARS).mkdir(parents=True)
+        change, tails = copy.read(request.change_bytes), dict[str, bytes]()
         for name, size in request.files:
-            (root / name).write_bytes(copy.read(size))
+            if name.startswith(LOG):
+                (root / name).write_bytes(copy.read(size))
+            else:
+                tails[name] = copy.read(size)
         try:
             if missing := [name for name in _sidecars(root, request) if not (root / name).exists()]:
-                return LogOpened(sidecars=missing)
-            table = DeltaTable(root)
-            _check_features(table.protocol())
-            result = _snapshot(table, request)
+                return LogOpened(needed=missing)
+            if table := DeltaTable(root) if len(tails) < len(request.files) else None:
+                _check_features(table.protocol())
+            if change:
+                result = _commit(root, table, msgspec.msgpack.decode(change, type=Change), tails)
+                return _written(request, result) if isinstance(result, Commit) else LogOpened(needed=result)
+            return _written(request, _snapshot(table, request))
         except InvalidArgument:
             raise
         except (DeltaError, pa.ArrowException, ValueError, LookupError, TypeError) as error:
             raise InvalidArgument(f"its log cannot be read: {str(error).replace(folder, '')}") from error
+
+
+def _written(request: OpenLog, result: Snapshot | Commit) -> LogOpened:
     return LogOpened(Path(request.out_path).write_bytes(msgspec.msgpack.encode(result)))
 
 
@@ -84,6 +96,30 @@ def _check_features(protocol: Any) -> None:
         )
 
 
+def _commit(root: Path, table: Any, change: Change, tails: Mapping[str, bytes]) -> Commit | list[str]:
+    """The commit, or the parts whose footers it needs first."""
+    from deltalake import DeltaTable
+
+    from idunno.runner.datasets.delta.commits import check_writable, log_entry
+
+    live, version = (_live_files(table), table.version() + 1) if table else ([], 0)
+    if table:
+        check_writable(table, live, change)
+    if not change.job:
+        return Commit([file.path for file in live])
+    if not tails and (needed := examples(change.added_to(live))):
+        return needed
+    schemas = [pa.parquet.read_schema(pa.BufferReader(tail)) for tail in tails.values()]
+    if not (entry := log_entry(table, live, change, schemas)):
+        return Commit()
+    (root / f"{LOG}{version:020}.json").write_bytes(entry)
+    table = DeltaTable(root)  # an entry that it cannot read must not be published
+    if not version or version % CHECKPOINT_INTERVAL:
+        return Commit(entry=entry)
+    table.create_checkpoint()
+    return Commit(entry=entry, checkpoint=(root / f"{LOG}{version:020}.checkpoint.parquet").read_bytes())
+
+
 def _snapshot(table: Any, request: OpenLog) -> Snapshot:
     metadata, protocol = table.metadata(), table.protocol()
     may_map = protocol.min_reader_version == 2 or "columnMapping" in (protocol.reader_features or ())
@@ -91,14 +127,14 @@ def _snapshot(table: Any, request: OpenLog) -> Snapshot:
     schema = pa.schema(table.schema().to_arrow()).with_metadata({MAPPING: mapping})
     keys = {key: str(schema.field(key).type) for key in metadata.partition_columns}
     return Snapshot(
-        live_files(table),
+        _live_files(table),
         {key: _KEY_TYPES.get(kind, kind) for key, kind in keys.items()},
         schema.serialize().to_pybytes(),
         short_hash([_identity(field, mapping) for field in _read_fields(schema, request)]),
     )
 
 
-def live_files(table: Any) -> list[LiveFile]:
+def _live_files(table: Any) -> list[LiveFile]:
     actions = pa.table(table.get_add_actions())
     if not len(actions):
         return []
