@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/guides/containers.md has the steps. From the project's root:
+# Three nodes on one machine. docs/integrations/deployment.md has the steps. From the project's root:
 #
 #   docker compose -f deploy/compose.yaml up --build --wait
 name: idunno

@@ -1,4 +1,4 @@
-# Five nodes, each with a volume. docs/guides/kubernetes.md has the steps. Put your image in place of `idunno`.
+# Five nodes, each with a volume. docs/integrations/deployment.md has the steps. Put your image in place of `idunno`.
 apiVersion: v1
 kind: Service
 metadata:

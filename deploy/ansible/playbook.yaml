@@ -1,4 +1,4 @@
-# Installs, extends or upgrades a cluster on the hosts of the group `idunno`. See docs/guides/ansible.md.
+# Installs, extends or upgrades a cluster on the hosts of the group `idunno`. See docs/integrations/deployment.md.
 - name: Install idunno, and start the nodes that do not run
   hosts: idunno
   become: true

@@ -1,6 +1,6 @@
 """Lets scripts for `clipper_admin` use an idunno cluster, without Docker.
 
-See docs/guides/migrate/clipper.md.
+See docs/integrations/older-servers.md.
 Copy this file beside your script. It needs only `clipper_admin`, and Python 3.6 or later.
 
     from idunno_clipper import ClipperConnection, IdunnoContainerManager, deploy_bentoml

@@ -196,7 +196,7 @@ class _Ensemble:
     def _no_mean(self, values: Sequence[Any]) -> ModelFailed:
         return ModelFailed(
             f"classes and texts have no mean ({self._each(values)}): use vote, or models that return probabilities; "
-            "see `idunno docs pipelines`"
+            "see `idunno docs applications`"
         )
 
     def _different(self, what: str, values: Sequence[Any], advice: str) -> ModelFailed:

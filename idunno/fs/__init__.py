@@ -1,4 +1,4 @@
-# The file store as an fsspec filesystem, `idunno://` (docs/guides/fsspec.md).
+# The file store as an fsspec filesystem, `idunno://` (docs/reference/files.md).
 from __future__ import annotations
 
 from idunno.fs.errors import ConflictError

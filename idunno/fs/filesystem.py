@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 class IdunnoFileSystem(LiteralNames):
-    """The files of a cluster. See `idunno docs fsspec`.
+    """The files of a cluster. See `idunno docs files`.
 
     `where`: the cluster, as the commands take it (see `idunno docs command-line`); by default
     $IDUNNO_CLUSTER, then the local one.

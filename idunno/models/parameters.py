@@ -1,4 +1,5 @@
-# Checks a caller's parameters against those that a model declares (docs/guides/parameters.md).
+# Checks a caller's parameters against those that a model declares
+# (docs/reference/request-options.md).
 #
 # Rule 1: a query string and a command line have only text. So a string is converted to the declared
 #         type, and stays a string if that is `str` or unknown. No other value changes its kind.
@@ -43,7 +44,7 @@ def bind(declared: Sequence[Parameter], given: Mapping[str, Any]) -> dict[str, A
     by_name = {one.name: one for one in declared}
     check_declared(by_name, given)
     if missing := [one.name for one in declared if one.required and one.name not in given]:
-        raise InvalidArgument(f"the model needs the parameter {listed(missing)}: see `idunno docs parameters`")
+        raise InvalidArgument(f"the model needs the parameter {listed(missing)}: see `idunno docs request-options`")
     return {name: _value(by_name[name], value) for name, value in given.items()}
 
 
@@ -56,7 +57,7 @@ def for_model(signature: Signature, given: Mapping[str, Any]) -> tuple[dict[str,
         why = signature.why_no_contributions or f"its kind is {signature.kind}"
         raise InvalidArgument(
             f"this model has no contributions, because {why}: they are for XGBoost, LightGBM, CatBoost and "
-            "scikit-learn's linear models; see `idunno docs contributions`"
+            "scikit-learn's linear models; see `idunno docs request-options`"
         )
     return bind(signature.parameters, without_contributions(given)), is_wanted
 

@@ -124,7 +124,7 @@ def test_triton_asks_without_blocking(address: str, client: triton.InferenceServ
 def test_the_example_of_the_page_runs(address: str) -> None:
     if not REAL:
         pytest.skip("it is about the real digits: set IDUNNO_HTTP")
-    page = (ROOT / "docs/guides/open-inference-protocol.md").read_text()
+    page = (ROOT / "docs/integrations/other-servers.md").read_text()
     example = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0]
     command = [sys.executable, "-c", example.replace("localhost:8000", address)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)

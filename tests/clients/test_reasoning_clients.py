@@ -62,7 +62,9 @@ def url():
 
 def run_recipe(url, folder, more):
     """The lines that the guide's JavaScript prints, and then those of `more`."""
-    (recipe,) = re.findall(r"```javascript\n(.*?)```", (ROOT / "docs/guides/agents.md").read_text(), re.DOTALL)
+    (recipe,) = re.findall(
+        r"```javascript\n(.*?)```", (ROOT / "docs/integrations/openai-api.md").read_text(), re.DOTALL
+    )
     (folder / "node_modules").symlink_to(os.environ["NODE_PATH"])  # which `import` ignores
     (folder / "recipe.mjs").write_text(recipe.replace("http://localhost:8000", url) + more)
     return subprocess.check_output(["node", "recipe.mjs"], cwd=folder, text=True, timeout=120).splitlines()

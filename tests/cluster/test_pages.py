@@ -30,7 +30,7 @@ def test_the_examples_of_the_python_page_run(cluster: Cluster, tmp_path: Path) -
         shutil.copy(DIGITS / name, tmp_path)
     environment = cluster.environment() | {"IDUNNO_CLUSTER": str(cluster.directory)}
     done = subprocess.run(
-        [sys.executable, "-c", "\n".join(blocks("guides/python-client.md"))],
+        [sys.executable, "-c", "\n".join(blocks("guides/predictions.md", "From Python"))],
         cwd=tmp_path,
         env=environment,
         capture_output=True,
@@ -52,7 +52,7 @@ def test_the_http_examples_print_what_the_pages_show(
     cluster.command("deploy", "digits", str(DIGITS / "digits.onnx"))
     cluster.command("deploy", "iris", "example:iris")
     (member,) = cluster.json("members")
-    examples = "".join(blocks("guides/http.md") + blocks("guides/open-inference-protocol.md"))
+    examples = "".join(blocks("guides/predictions.md", "Over HTTP") + blocks("integrations/other-servers.md"))
     found = re.findall(r"^(curl .*)\n# (.*)$", examples, re.MULTILINE)
     assert len(found) == 4
     for command, shown in found:
@@ -67,8 +67,8 @@ def test_the_streaming_guide_prints_what_it_shows(
     monkeypatch.chdir(tmp_path)
     for name in ("IDUNNO_CLUSTER", "IDUNNO_HOME"):
         monkeypatch.setenv(name, cluster.environment()[name])
-    follow("guides/streaming.md", "Write a generator")
-    command, curl, events, program = blocks("guides/streaming.md", "Read the stream")
+    follow("reference/request-options.md", "Write a generator")
+    command, curl, events, program = blocks("reference/request-options.md", "Read the stream")
     assert matches("..." + command.splitlines()[-1].removeprefix("# "), shell(command).splitlines()[-1])
     assert shell(curl, cluster.json("members")[0]["http"]) == events + "\n"
     exec(program)

@@ -118,7 +118,7 @@ def test_the_update_of_the_guide_waits_while_other_pods_are_down(kubectl, folder
         before = log.read_text().count("disruption budget")
         until(lambda: log.read_text().count("disruption budget") > before, "a refused eviction", timeout_s=60)
 
-    section = (TOP / "docs/guides/kubernetes.md").read_text().partition("### Keep the quorum")[2]
+    section = (TOP / "docs/integrations/deployment.md").read_text().partition("### Keep the quorum")[2]
     turn_off, update = re.findall(r"```bash\n(.*?)```", section, re.DOTALL)
     variables, log = environment(folder, KUBECONFIG=str(folder / "kubeconfig"), NAMESPACE="shop"), folder / "update.log"
     until(lambda: len(images()) == 5, "five pods", timeout_s=120)

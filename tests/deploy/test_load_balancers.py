@@ -1,4 +1,4 @@
-# The examples of docs/guides/load-balancer.md, with the real programs, while nodes roll.
+# The examples of docs/integrations/load-balancer.md, with the real programs, while nodes roll.
 # All runs in a network namespace of its own, which has the guide's addresses.
 from __future__ import annotations
 
@@ -41,7 +41,9 @@ def stream(query: str):
 
 
 def example(language):
-    (found,) = re.findall(rf"```{language}\n(.*?)```", (TOP / "docs/guides/load-balancer.md").read_text(), re.DOTALL)
+    (found,) = re.findall(
+        rf"```{language}\n(.*?)```", (TOP / "docs/integrations/load-balancer.md").read_text(), re.DOTALL
+    )
     return found
 
 

@@ -7,6 +7,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from idunno.cli.commands import docs
+
 DOCS = Path(__file__).parents[2] / "docs"
 COMMANDS_LIMIT_S = 300
 ADDRESS = "localhost:8000"
@@ -14,12 +16,11 @@ ADDRESS = "localhost:8000"
 
 
 def fenced(page: str, section: str | None = None) -> list[tuple[str, str]]:
-    """The language and the code of each block in a section, or in the whole page."""
+    """The language and the code of each block in a section with its subsections, or in the whole
+    page."""
     text = (DOCS / page).read_text("utf-8")
     if section is not None:
-        found = re.search(rf"^## {re.escape(section)}\n(.*?)(?=^## |\Z)", text, re.MULTILINE | re.DOTALL)
-        assert found is not None, f"{page} has no section {section}"
-        text = found[1]
+        text = docs.section(text, docs.anchor_of(section))
     return re.findall(r"^```(\w+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
 
@@ -65,12 +66,6 @@ def follow(page: str, section: str, address: str = ADDRESS, *, check: bool = Fal
             assert language == "python", f"{page}: cannot run {code}"
             exec(compile(code, f"{page}: {section}", "exec"), names)
     return names
-
-
-def follow_all(page: str, address: str = ADDRESS) -> None:
-    """Run and check every section of a page."""
-    for section in sections(page):
-        follow(page, section, address, check=True)
 
 
 def answers(file: str = "predictions.jsonl") -> list[Any]:

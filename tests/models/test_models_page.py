@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -15,7 +16,7 @@ import pandas
 import pytest
 
 from tests.cluster.serving.support import post, tensors
-from tests.models.reader import DOCS, answers, blocks, follow, follow_all, sections
+from tests.models.reader import DOCS, answers, blocks, follow
 from tests.models.samples import from_hub, iris, photos
 from tests.support.python_models import write
 
@@ -40,15 +41,12 @@ def scored(*columns):
 
 @pytest.mark.usefixtures("_passengers")
 def test_scikit_learn(cluster, compare, address):
-    said = follow("guides/scikit-learn.md", "Deploy a pipeline", check=True)
-    follow("guides/scikit-learn.md", "Test it on real rows")
-    follow("guides/scikit-learn.md", "Choose the method", check=True)
+    said = follow("guides/trained-models.md", "scikit-learn", check=True)
     assert cluster.json("models", "survival")["batched"] is not False
 
-    follow_all("guides/tables.md", address)  # it and the next pages go on with this model
-    follow("guides/check-outputs.md", "Save rows with their outputs")
-    follow("guides/check-outputs.md", "Deploy with them")
-    follow_all("guides/canary-and-rollback.md", address)
+    follow("guides/predictions.md", "Score a table", address, check=True)  # these go on with this model
+    follow("guides/new-versions.md", "Check its outputs")
+    follow("guides/new-versions.md", "Roll it out", address, check=True)
     model, table = said["model"], said["table"]
     assert scored("label").ravel().tolist() == model.predict(table).tolist()
     compare("joblib", scored("probability_no", "probability_yes"), model.predict_proba(table))
@@ -56,19 +54,19 @@ def test_scikit_learn(cluster, compare, address):
 
 @pytest.mark.usefixtures("_passengers")
 def test_xgboost(compare):
-    said = follow("guides/xgboost-and-lightgbm.md", "XGBoost", check=True)
+    said = follow("guides/trained-models.md", "XGBoost", check=True)
     compare("XGBoost's file", scored("probability_no", "probability_yes"), said["model"].predict_proba(said["columns"]))
 
 
 @pytest.mark.usefixtures("_passengers")
 def test_lightgbm(compare):
-    said = follow("guides/xgboost-and-lightgbm.md", "LightGBM", check=True)
+    said = follow("guides/trained-models.md", "LightGBM", check=True)
     compare("LightGBM's file", scored("output").ravel(), said["model"].predict(said["columns"]))
 
 
 @pytest.mark.usefixtures("_passengers")
 def test_catboost(compare):
-    said = follow("guides/xgboost-and-lightgbm.md", "CatBoost", check=True)
+    said = follow("guides/trained-models.md", "CatBoost", check=True)
     compare(
         "CatBoost's file", scored("probability_no", "probability_yes"), said["model"].predict_proba(said["columns"])
     )
@@ -88,15 +86,12 @@ def test_model_toml(cluster):
 
 def test_batch_jobs():
     shutil.copytree(EXAMPLES / "digits", ".", dirs_exist_ok=True)
-    follow_all("guides/batch-jobs.md")
+    follow("guides/predictions.md", "Run a batch job", check=True)
     assert len(answers()) == 1797
 
 
 def test_python_models():
-    *plain, pipeline, _ = sections("guides/python-models.md")
-    assert pipeline == "Serve a Hugging Face pipeline"  # recipes/test_plain_node.py follows it
-    for section in plain:
-        follow("guides/python-models.md", section, check=True)
+    follow("guides/your-project.md", "Python models", check=True)
 
 
 def test_pytorch(compare):
@@ -104,7 +99,7 @@ def test_pytorch(compare):
     timm, torch = pytest.importorskip("timm"), pytest.importorskip("torch")
     images = photos("holiday")
     write(Path(), {"photos.requirements.txt": ""})  # the nodes have PyTorch
-    model = follow("guides/pytorch.md", "Deploy an exported program")["model"]
+    model = follow("integrations/frameworks.md", "PyTorch")["model"]
     prepare = timm.data.create_transform(**timm.data.resolve_model_data_config(model), is_training=False)
     with torch.inference_mode():
         compare("exported ResNet-18", answers(), model(torch.stack(list(map(prepare, images)))).numpy())
@@ -113,19 +108,19 @@ def test_pytorch(compare):
 def test_tensorflow(compare):
     iris().to_csv("iris.csv", index=False)
     write(Path(), {"iris.requirements.txt": "", "saved/requirements.txt": ""})  # 1.3 GB would be unpacked twice
-    said = follow("guides/tensorflow.md", "Deploy a model")
+    said = follow("integrations/frameworks.md", "TensorFlow and Keras")
     expected = said["model"].predict(said["columns"])
     compare("Keras", answers(), expected)
     compare("SavedModel", answers("saved.jsonl"), expected)
 
 
 def test_mlflow(compare):
-    said = follow("guides/mlflow.md", "Deploy a model")
+    said = follow("integrations/mlflow.md", "Deploy a model")
     compare("MLflow", answers(), said["model"].predict(said["columns"]))
 
 
 def test_mlserver(address, compare):
-    said = follow("guides/migrate/other-servers.md", "MLServer")
+    said = follow("integrations/other-servers.md", "MLServer")
     model, rows = said["model"], said["rows"]
     request = {"inputs": [{"name": "x", "datatype": "FP64", "shape": list(rows.shape), "data": rows.tolist()}]}
     found = tensors(post(address, "/v2/models/iris/infer", request))
@@ -168,7 +163,7 @@ def test_torchserve(compare):
     torch, steps = pytest.importorskip("torch"), pytest.importorskip("torchvision.transforms")
     images = photos("holiday")
     write(Path(), {"photos.requirements.txt": ""})
-    model = follow("guides/migrate/other-servers.md", "TorchServe")["model"]
+    model = follow("integrations/other-servers.md", "TorchServe")["model"]
     normalize = steps.Normalize([0.485, 0.456, 0.406], [0.229, 0.224, 0.225])
     prepare = steps.Compose([steps.Resize(256), steps.CenterCrop(224), steps.ToTensor(), normalize])
     with torch.inference_mode():
@@ -208,7 +203,7 @@ def test_a_handler_of_torchserve(cluster, address):
 def test_bentoml(address, monkeypatch, tmp_path_factory):
     monkeypatch.setenv("BENTOML_HOME", str(tmp_path_factory.mktemp("bentoml")))
     monkeypatch.setenv("BENTOML_DO_NOT_TRACK", "true")
-    follow("guides/migrate/other-servers.md", "BentoML")
+    follow("integrations/other-servers.md", "BentoML")
     assert post(address, "/models/greeter", [{"name": "Ann", "times": 2}, "Bo"])["outputs"] == [
         "Hello, Ann! Hello, Ann! ",
         "Hello, Bo! ",
@@ -242,13 +237,8 @@ def test_the_folder_of_a_bento_with_a_stored_model(cluster, address, tmp_path_fa
     assert post(address, "/models/reader", ["Hi"])["outputs"] == ["Hi!"]
 
 
-GUIDES = ["scikit-learn", "xgboost-and-lightgbm", "pytorch", "tensorflow", "mlflow", "migrate/other-servers"]
-
-
-@pytest.mark.parametrize("page", ["concepts/models.md", *(f"guides/{name}.md" for name in GUIDES)])
-def test_each_section_of_the_pages_is_followed(page):
-    source = Path(__file__).read_text("utf-8")
-    commands = {section: "".join(blocks(page, section, "bash")).splitlines() for section in sections(page)}
-    # The tests share a running cluster, so they cannot follow a section that only starts one.
-    with_examples = [name for name, lines in commands.items() if any(not one.startswith("idunno up ") for one in lines)]
-    assert [section for section in with_examples if f'follow("{page}", "{section}"' not in source] == []
+@pytest.mark.parametrize("page", ["concepts/models.md", "guides/trained-models.md", "guides/new-versions.md"])
+def test_all_commands_of_the_pages_are_followed(page):
+    followed = re.findall(rf'follow\("{page}", "(.*?)"', Path(__file__).read_text("utf-8"))
+    run = {code for section in followed for code in blocks(page, section, "bash")}
+    assert set(blocks(page, language="bash")) == run

@@ -3,13 +3,14 @@
 # Run by `scripts/test --models`: torch is too large for every environment.
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from tests.cluster.harness import Cluster
-from tests.models.reader import answers, follow, sections
+from tests.models.reader import answers, blocks, follow
 from tests.models.samples import from_hub, iris, passengers, photos
 
 torch = pytest.importorskip("torch")
@@ -17,13 +18,13 @@ pandas = pytest.importorskip("pandas")
 datasets = pytest.importorskip("sklearn.datasets")
 pytest.importorskip("onnxscript")
 
-PAGE = "guides/onnx.md"
+PAGE = "integrations/frameworks.md"
 pytestmark = pytest.mark.usefixtures("folder")
 
 
 def test_scikit_learn(compare) -> None:
     passengers().to_csv("passengers.csv", index=False)
-    said = follow(PAGE, "scikit-learn")
+    said = follow(PAGE, "Export scikit-learn")
     model, columns, found = said["model"], said["columns"], answers()
     assert [answer["output_label"] for answer in found] == model.predict(columns).tolist()
     ours = [[answer["output_probability"][label] for label in model.classes_] for answer in found]
@@ -33,7 +34,7 @@ def test_scikit_learn(compare) -> None:
 def test_xgboost(compare) -> None:
     pytest.importorskip("xgboost")
     iris().to_csv("iris.csv", index=False)
-    said = follow(PAGE, "XGBoost and LightGBM")
+    said = follow(PAGE, "Export a booster")
     expected = said["model"].predict_proba(said["columns"].to_numpy())
     best = [answer["probabilities"][0] for answer in answers()]
     assert [one["label"] for one in best] == said["species"].categories[expected.argmax(1)].tolist()
@@ -60,7 +61,7 @@ def test_pytorch(compare) -> None:
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     timm = pytest.importorskip("timm")
     images = photos("holiday")
-    model = follow(PAGE, "PyTorch")["model"]
+    model = follow(PAGE, "Export PyTorch")["model"]
     prepare = timm.data.create_transform(**timm.data.resolve_model_data_config(model), is_training=False)
     with torch.inference_mode():
         expected = model(torch.stack([prepare(image) for image in images])).numpy()
@@ -74,7 +75,7 @@ def test_hugging_face_images(compare) -> None:
     from_hub(name, "*.safetensors")
     transformers = pytest.importorskip("transformers")
     images = photos("holiday")
-    model = follow(PAGE, "Hugging Face: images")["model"]
+    model = follow(PAGE, "Export an image model")["model"]
     prepare = transformers.AutoImageProcessor.from_pretrained(name, backend="pil")
     with torch.inference_mode():
         values, places = model(**prepare(images, return_tensors="pt")).logits.topk(3)
@@ -98,7 +99,7 @@ TEXTS = [
 
 def test_hugging_face_text(compare) -> None:
     from_hub("distilbert/distilbert-base-uncased-finetuned-sst-2-english", "*.safetensors")
-    said = follow(PAGE, "Hugging Face: text")
+    said = follow(PAGE, "Export a text model")
     model, tokenizer = said["model"], said["tokenizer"]
     found = [row["output"] for row in said["cluster"].infer("mood", tokenizer(TEXTS)).results()]
     with torch.inference_mode():
@@ -113,7 +114,7 @@ def test_hugging_face_embeddings(compare) -> None:
     from_hub(original, "model.safetensors")
     from_hub("Xenova/all-MiniLM-L6-v2", "onnx/model.onnx")
     transformers = pytest.importorskip("transformers")
-    said = follow(PAGE, "Hugging Face: embeddings")
+    said = follow(PAGE, "Use a repository's graph")
     cat, kitten, shares = said["vectors"]
     assert cat @ kitten > cat @ shares
     tokenizer, model = said["tokenizer"], transformers.AutoModel.from_pretrained(original).eval()
@@ -125,5 +126,5 @@ def test_hugging_face_embeddings(compare) -> None:
 
 
 def test_each_section_of_the_page_is_followed() -> None:
-    source = Path(__file__).read_text("utf-8")
-    assert [section for section in sections(PAGE) if f'follow(PAGE, "{section}")' not in source] == []
+    followed = re.findall(r'follow\(PAGE, "(.*?)"', Path(__file__).read_text("utf-8"))
+    assert {code for section in followed for code in blocks(PAGE, section)} == set(blocks(PAGE, "ONNX"))

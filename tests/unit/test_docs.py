@@ -29,6 +29,12 @@ def test_the_generated_pages_are_current():
     runpy.run_path(str(ROOT / "scripts" / "reference"))["main"](check=True)
 
 
+def test_the_index_lists_every_page():
+    listed = re.findall(r"\]\(([\w/-]+?)(?:/index)?\.md", texts()["docs/index.md"])
+    expected = {name for name, path in pages().items() if path.suffix == ".md" and "/decisions/" not in name}
+    assert expected - set(listed) == {"index"}
+
+
 def test_every_cited_path_exists():
     cited = {(name, path) for name, text in texts().items() for path in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", text)}
     assert sorted(one for one in cited if not (ROOT / one[1]).exists()) == []

@@ -55,7 +55,7 @@ DEFINE_ALIASES = {
     "idunno/runtimes/export/text_side.py": "processors",
     "idunno/runtimes/python/jvm.py": "processor",  # an option of the JVM
     "idunno/sdfs/core/api.py": "rotten",
-    "docs/guides/text-encoders.md": "questions",
+    "docs/integrations/hugging-face.md": "questions",
     "docs/reference/python-api.md": "mend",
 }
 

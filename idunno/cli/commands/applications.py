@@ -184,7 +184,7 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
     FILE, and print the changes. `idunno export` writes such a file.
 
     A model from MLflow, or with canary or strict, is not deployed again while it is in a rollout or
-    after it was rolled back. So this can run from cron: see `idunno docs model-registry`.
+    after it was rolled back. So this can run from cron: see `idunno docs mlflow`.
     """
     say = note if settings().json else click.echo
     unchanged: list[str] = []

@@ -68,12 +68,13 @@ def section(text: str, anchor: str) -> str:
     """The section of a page that has this anchor, with its subsections."""
     # Code blocks are matched only to skip their comments, which look like headings.
     headings = [one for one in re.finditer(r"(?ms)^```.*?^```|^(#+) ([^\n]+)", text) if one[1]]
-    first = next(one for one in headings if _anchor(one[2]) == anchor)
+    first = next(one for one in headings if anchor_of(one[2]) == anchor)
     ends = (one.start() for one in headings if one.start() > first.start() and len(one[1]) <= len(first[1]))
     return text[first.start() : next(ends, None)].rstrip()
 
 
-def _anchor(heading: str) -> str:
+def anchor_of(heading: str) -> str:
+    """The anchor that the site gives a heading."""
     return re.sub(r"[ -]+", "-", re.sub(r"[^\w -]", "", heading.lower()))
 
 

@@ -128,7 +128,7 @@ def deploy(
 
     Before a new version serves, it answers a sample of the serving version's recent rows. If it
     fails them all, you are asked on a terminal. The rows of --expect are not stored: see
-    `idunno docs check-outputs`.
+    `idunno docs new-versions`.
     """
     arguments, canary, shadow = stated(options), options["canary"], options["shadow"]
     requested = max(arguments.get("workers", 0), arguments.get("workers_min", 0))

@@ -147,7 +147,7 @@ class Operations(Base):
         models: str | Sequence[str] | None = None,
         expires: str | float | timedelta | None = None,
     ) -> NewHttpKeyResponse:
-        """Create an HTTP API key for `user` (see `idunno docs limited-keys`).
+        """Create an HTTP API key for `user` (see `idunno docs access`).
 
         If the user does not exist, it is created with `role` (default: "user"). The key has all
         rights of that user, or only the actions in `allow` (predict, jobs, feedback, metrics) for

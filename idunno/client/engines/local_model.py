@@ -129,8 +129,8 @@ def load(
 
     `path` and `api` are as in `Cluster.deploy`, and the other arguments as in `Cluster.predictor`.
     The model's packages must be installed. There is no sandbox: a pickle or a Python model runs its
-    code with your rights, so load only what you trust (see `idunno docs local-models`). Raises
-    InvalidArgument, ModelFailed, OSError.
+    code with your rights, so load only what you trust (see `idunno docs reference/local-models`).
+    Raises InvalidArgument, ModelFailed, OSError.
 
     >>> idunno.load("example:iris").predict([[5.1, 3.5, 1.4, 0.2]])
     """

@@ -1,4 +1,4 @@
-# The function that engines call on each partition (docs/guides/spark-dask-ray.md).
+# The function that engines call on each partition (docs/integrations/spark-dask-ray.md).
 #
 # Rule 1: it holds only values, and a client without a connection of its own. So it can be pickled,
 #         equal predictors have equal pickles, and it outlives the client that made it.

@@ -130,7 +130,7 @@ class Job:
         return self._results().rows()
 
     async def to_arrow(self) -> Any:
-        """Wait for the results, and return them as a pyarrow Table (see `idunno docs tables`).
+        """Wait for the results, and return them as a pyarrow Table (see `idunno docs predictions`).
 
         Raises ModelFailed if the input could not be read.
 
@@ -478,7 +478,7 @@ class Jobs(Base):
         escape_formulas: bool = True,
         table: str = "",
     ) -> None:
-        """Wait for a job's results, and write them to a file (see `idunno docs tables`).
+        """Wait for a job's results, and write them to a file (see `idunno docs predictions`).
 
         `path` is local, or "s3://BUCKET/KEY", or the URL of a PostgreSQL database in which `table`
         gets the rows. `format` is csv, parquet, xlsx or jsonl. By default the suffix selects it,

@@ -1,4 +1,4 @@
-# Client methods about applications (docs/guides/pipelines.md).
+# Client methods about applications (docs/reference/applications.md).
 from __future__ import annotations
 
 import json

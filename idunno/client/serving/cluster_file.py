@@ -1,5 +1,5 @@
 # All models, applications, streams, locations and schedules as one TOML file
-# (docs/guides/pipelines.md).
+# (docs/reference/cluster-file.md).
 #
 # Rule 1: an unknown key is refused, because a misspelt one would silently do nothing.
 # Rule 2: what `write` writes, `read` reads back to the same.

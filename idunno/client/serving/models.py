@@ -141,21 +141,21 @@ class Models(Base):
         file of the same name), or a built-in example: "example:echo", "example:iris" or
         "example:diabetes". `api` names the entry point if the model has several.
 
-        A project's folder is deployed as it is (`idunno docs web-apps`). `web` names its FastAPI or
-        Flask app as "MODULE:NAME", and `route` a POST route without side effects, which then takes
-        rows. `requirements` is the file that lists its packages; with `relax`, pins without a wheel
-        give way to the nearest releases. Its code gets the variables in `env`, which every user can
-        read, and as secrets those in `env_file` and those that `secrets` names. It may connect to
-        the TCP ports in `network`: see `idunno docs secrets-and-network`.
+        A project's folder is deployed as it is (`idunno docs your-project`). `web` names its
+        FastAPI or Flask app as "MODULE:NAME", and `route` a POST route without side effects, which
+        then takes rows. `requirements` is the file that lists its packages; with `relax`, pins
+        without a wheel give way to the nearest releases. Its code gets the variables in `env`,
+        which every user can read, and as secrets those in `env_file` and those that `secrets`
+        names. It may connect to the TCP ports in `network`: see `idunno docs your-project`.
 
         In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
         some rows as `example`. It serves only if the cluster answers them as the object does: the
         same labels, and numbers within 0.01 %, or a millionth of the largest output. The rows are
-        not stored: see `idunno docs notebooks`.
+        not stored: see `idunno docs fitted-objects`.
 
         `expect` is a file or a DataFrame with rows, and with the outputs that your own environment
         gave for them, in a column such as `prediction`. A model of any kind then serves only if it
-        reproduces them. These rows are not stored either: see `idunno docs check-outputs`.
+        reproduces them. These rows are not stored either: see `idunno docs new-versions`.
 
         The string "hf:ORG/NAME[@REVISION]" names a model on the Hugging Face Hub, which this
         machine downloads first. For such a model or its folder, `task` says what it does if its
@@ -164,10 +164,10 @@ class Models(Base):
 
         The string "s3://BUCKET/KEY" names a file or a prefix, which this machine downloads too.
         So it does "sdfs:NAME", and from MLflow "models:/NAME@ALIAS", "models:/NAME/VERSION" and
-        "runs:/ID/PATH" (`idunno docs model-registry`). The version records its `source`.
+        "runs:/ID/PATH" (`idunno docs mlflow`). The version records its `source`.
 
         With "openai:URL[,URL...]", an admin deploys OpenAI-compatible servers that already run: see
-        `idunno docs own-servers`.
+        `idunno docs openai-api`.
 
         `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
         the rows per task; with zero the scheduler chooses. `weight` is its relative share of the

@@ -95,7 +95,7 @@ class Prediction(msgspec.Struct, AsDataclass, frozen=True, dict=True):
         return [f"{request}:{row}" for request, rows in requests for row in range(rows)]
 
     def to_arrow(self) -> Any:
-        """The outputs as a pyarrow Table (see `idunno docs tables`)."""
+        """The outputs as a pyarrow Table (see `idunno docs predictions`)."""
         with self._table() as table:
             return table.to_arrow()
 

@@ -1,4 +1,5 @@
-# Servers that the user runs, as `deploy` and cluster files name them (docs/guides/own-servers.md).
+# Servers that the user runs, as `deploy` and cluster files name them
+# (docs/integrations/openai-api.md).
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

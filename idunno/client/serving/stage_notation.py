@@ -1,5 +1,5 @@
 # A stage of an application as a line of text, as the command and
-# the file take it (docs/guides/pipelines.md).
+# the file take it (docs/reference/applications.md).
 #
 #     digits@1=90,digits@2=10,digits@3=shadow     a split
 #     forest+boost                                a join

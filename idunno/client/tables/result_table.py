@@ -1,4 +1,4 @@
-# The results of a job or a request as one table (docs/guides/tables.md).
+# The results of a job or a request as one table (docs/guides/predictions.md).
 #
 # Rule 1: the columns and their types are known only after the last row. So blocks are first put
 #         into a temporary file, and converted one by one afterwards. Memory does not grow.

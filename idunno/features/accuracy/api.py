@@ -1,5 +1,5 @@
-# The client RPCs for a model's accuracy (docs/guides/accuracy.md). They are stable: fields may be
-# added, but not removed or changed. All are for the model's owner and for admins.
+# The client RPCs for a model's accuracy (docs/reference/drift-and-accuracy.md). They are stable:
+# fields may be added, but not removed or changed. All are for the model's owner and for admins.
 from __future__ import annotations
 
 import math

@@ -1,4 +1,4 @@
-# Labels and accuracy over HTTP (docs/guides/accuracy.md).
+# Labels and accuracy over HTTP (docs/reference/drift-and-accuracy.md).
 #
 # Rule 1: the gateway's client compares the labels, in a thread. That slows the predictions here, so
 #         bodies are small, and large ones take turns.

@@ -1,4 +1,4 @@
-# The RPCs behind /v1/files and /v1/batches (docs/guides/openai-batches.md). Only a gateway sends
+# The RPCs behind /v1/files and /v1/batches (docs/integrations/openai-api.md). Only a gateway sends
 # them, to its own node. FileObject, Batch and their parts have the fields of the OpenAI API.
 from __future__ import annotations
 

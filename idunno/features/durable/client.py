@@ -1,5 +1,5 @@
 # Stores a durable request, and reads its response. The gateway does this for HTTP clients
-# (docs/guides/durable-requests.md).
+# (docs/reference/request-options.md).
 #
 # Rule 1: each step may be repeated with the same id, also at the same time.
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # Requests that are stored before they are served, and GET /jobs/ID
-# (docs/guides/durable-requests.md).
+# (docs/reference/request-options.md).
 #
 # Rule 1: the gateway only stores and waits. If it dies, or the client leaves, the job continues.
 from __future__ import annotations

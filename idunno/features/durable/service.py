@@ -1,5 +1,5 @@
 # Runs durable requests on the scheduler's node, and stores their responses
-# (docs/guides/durable-requests.md).
+# (docs/reference/request-options.md).
 #
 # Rule 1: it calls models as any client does, with the same applications, rollouts and batching.
 # Rule 2: the ledger holds all state. A new leader repeats the requests that have no response there,

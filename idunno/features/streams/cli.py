@@ -51,7 +51,7 @@ def add(name: str, model: str, **options: Any) -> None:
     application, and writes the responses to another topic.
 
     The nodes connect to the brokers, with passwords from their own environment: see `idunno docs
-    brokers`.
+    streams`.
     """
     _say(work(lambda cluster: cluster.add_stream(name, model, **stated(options))))
 

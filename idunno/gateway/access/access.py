@@ -1,4 +1,4 @@
-# Authentication and authorization of HTTP requests (docs/guides/tls-and-keys.md#access-rules).
+# Authentication and authorization of HTTP requests (docs/guides/access.md#access-rules).
 #
 # Rule 1: on loopback anyone may read and predict. Elsewhere each request needs a key, which is
 #         checked before the body is read, and again in the action: a cached head skips the router.

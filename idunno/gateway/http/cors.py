@@ -1,4 +1,4 @@
-# Cross-origin requests from the pages that `http_origins` names (docs/guides/browsers.md).
+# Cross-origin requests from the pages that `http_origins` names (docs/guides/access.md).
 #
 # Rule 1: origins are named one by one. With a wildcard, every site that someone opens on the node's
 #         machine could use its loopback addresses.

@@ -62,5 +62,5 @@ def why_not_on_gpu(kind: str) -> str:
         return ""
     return (
         f"a model of the kind {kind} cannot run on a GPU, only ONNX models and the hub's encoders and image models: "
-        "deploy it with `--device cpu`, export it to ONNX, or register a server of your own (`idunno docs own-servers`)"
+        "deploy it with `--device cpu`, export it to ONNX, or register a server of your own (`idunno docs openai-api`)"
     )

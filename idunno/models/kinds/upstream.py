@@ -53,7 +53,7 @@ def read_address(text: str, number: int = 1) -> Address:
     if (match := _address(text)) is None or int(match[5] or 0) > 65_535:
         raise InvalidArgument(
             f"address {number} must look like http://HOST:PORT/v1 or https://HOST/v1, without credentials or a query: "
-            "see `idunno docs own-servers`"
+            "see `idunno docs openai-api`"
         )
     is_tls = match[1].lower() == "https"
     return Address(is_tls, match[3] or match[4], int(match[5] or (443 if is_tls else 80)), match[2], match[6] or "/v1")
@@ -81,7 +81,7 @@ class Upstream(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
         if self.key_env and not re.fullmatch(rf"{KEY_PREFIX}(_\w{{1,60}})?", self.key_env, re.ASCII):
             raise InvalidArgument(
                 f"key_env must name a variable of the nodes, either {KEY_PREFIX} or {KEY_PREFIX}_NAME: "
-                "see `idunno docs own-servers`"
+                "see `idunno docs openai-api`"
             )
 
 
@@ -101,7 +101,7 @@ def of_source(source: str, choices: Choices) -> Upstream:
         return msgspec.convert({**choices.options, "addresses": addresses, "tasks": tasks}, Upstream, strict=False)
     except msgspec.ValidationError as error:
         text = str(error).replace("$.", "")
-        raise InvalidArgument(text if "own-servers" in text else f"{text}: see `idunno docs own-servers`") from None
+        raise InvalidArgument(text if "own-servers" in text else f"{text}: see `idunno docs openai-api`") from None
 
 
 def decode(content: bytes) -> Upstream:

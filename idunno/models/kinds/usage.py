@@ -113,7 +113,7 @@ def ignored_warning(folder: Path, used: Collection[Path], entry: str) -> list[st
     why = f"{entry} does not seem to load" if entry.endswith(".py") else f"{entry or 'the model'} is served without"
     return [
         f"warning: {why} {some_of(names, NAMED_MAX)}: to chain several files, load each in a model.py, or save them "
-        f"as one Pipeline (`idunno docs python-models`); {EXPECT}"
+        f"as one Pipeline (`idunno docs scripts`); {EXPECT}"
     ]
 
 

@@ -2,7 +2,7 @@
 # cluster, with the data that its surviving nodes have.
 #
 # Rule 1: the inspection writes nothing. The user sees what would be lost, and has to agree, before
-#         anything is done (docs/guides/backup-and-recovery.md).
+#         anything is done (docs/guides/operations.md).
 # Rule 2: if any node still responds as a member of this cluster, the cluster is not lost, and
 #         nothing is done.
 # Rule 3: the directories are locked from the inspection to the last rename.

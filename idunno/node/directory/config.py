@@ -51,8 +51,8 @@ class NodeConfig:
     """The node's failure domain, such as a room or rack. Voters, a model's workers and copies of a
     block are placed in different zones where possible."""
     labels: str = ""
-    """What [models may require](../guides/unequal-machines.md) of this node, comma-separated or as
-    a list, such as ["ssd", "rack=a"]."""
+    """What [models may require](labels-and-gpus.md#unequal-machines) of this node, comma-separated
+    or as a list, such as ["ssd", "rack=a"]."""
     scheduler_works: str = "auto"
     """Whether this node also runs tasks while it is the scheduler: "always", "never", or "auto"
     (only in clusters of fewer than five nodes). It always serves a model that fits no other
@@ -67,8 +67,8 @@ class NodeConfig:
     loaded in turn. Empty means 60 % of the node's memory; in that case a larger model is still
     tried on its own."""
     gpus: str = ""
-    """The [GPUs](../guides/gpus.md) that models may use (experimental): "vulkan" or "cuda" for all
-    of that back end, or a list of their ids. Empty means none."""
+    """The [GPUs](labels-and-gpus.md#gpus-experimental) that models may use (experimental): "vulkan"
+    or "cuda" for all of that back end, or a list of their ids. Empty means none."""
     gpu_memory: str = ""
     """What models may use of each GPU, such as "8 GB". Vulkan requires it. With CUDA, empty means
     the card's memory."""

@@ -1,4 +1,4 @@
-# Whether a node that has caught up should get requests (docs/guides/load-balancer.md).
+# Whether a node that has caught up should get requests (docs/integrations/load-balancer.md).
 #
 # Rule 1: a node cannot tell whether it is cut off or the others are down. In the second case it is
 #         the only one that can answer, so the loss of the quorum alone does not make it unready.

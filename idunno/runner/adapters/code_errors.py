@@ -115,7 +115,7 @@ def sandbox_hint(error: BaseException | None) -> str:
                 command = frame.f_locals["self"].args
                 first = command[0] if isinstance(command, list | tuple) else command
                 program = os.path.basename(os.fsdecode(first).strip().partition(" ")[0])[:80]
-                way_out = ": to decode audio without it, see `idunno docs speech`" * (program in AUDIO_PROGRAMS)
+                way_out = ": to decode audio without it, see `idunno docs hub-recipes`" * (program in AUDIO_PROGRAMS)
                 return f"it starts the program {program}, but {SANDBOX_HINT}{way_out}"
         error = error.__cause__ or error.__context__
     return SANDBOX_HINT

@@ -15,7 +15,7 @@ GRAPH: Final = "model.onnx"
 TOKENIZER: Final = "tokenizer.json"
 REQUIREMENTS: Final = ("torch==2.13.0", "transformers>=5.27,<5.28", "onnx>=1.20,<2", "onnxruntime>=1.24.1,<2")
 WHY: Final = "exporting it to ONNX with PyTorch"
-WAY_OUT: Final = "export it to ONNX yourself, or serve it with a model.py; see `idunno docs exports`"
+WAY_OUT: Final = "export it to ONNX yourself, or serve it with a model.py; see `idunno docs hugging-face`"
 WEIGHTS: Final = ("model.safetensors", "pytorch_model.bin")
 """In order of preference. Each may be split into shards, which NAME.index.json lists."""
 

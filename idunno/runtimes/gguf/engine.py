@@ -61,7 +61,7 @@ class Engine:
             except RuntimeError as error:
                 raise ModelFailed(
                     f"llama.cpp cannot load {path.name}: its architecture may be too new, or memory too short for "
-                    f"{sizes.slots} slots of {sizes.context} tokens; see `idunno docs chat`"
+                    f"{sizes.slots} slots of {sizes.context} tokens; see `idunno docs openai-api`"
                 ) from error
         self.slots = Slots(sizes.slots)
 

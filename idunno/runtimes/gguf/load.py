@@ -1,4 +1,4 @@
-# Loads a GGUF model (docs/guides/chat.md).
+# Loads a GGUF model (docs/integrations/openai-api.md).
 from __future__ import annotations
 
 from dataclasses import replace

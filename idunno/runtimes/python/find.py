@@ -45,7 +45,7 @@ def find(path: Path, api: str) -> Found | None:
     if path.suffix != ".py":
         return None
     if not entries & _names(parsed(path)):
-        raise InvalidArgument(f"{path} has no function {function}(batch): see `idunno docs python-models`")
+        raise InvalidArgument(f"{path} has no function {function}(batch): see `idunno docs your-project`")
     found = found_file(path, path, api=api)
     siblings, doubtful = _sibling_files(path)
     files, notes = {file.name: file for file in (*siblings, *found.files)}, list(found.notes)

@@ -1,4 +1,5 @@
-# Starts a JVM in the process of a model.py that calls a jar (docs/guides/jvm-models.md).
+# Starts a JVM in the process of a model.py that calls a jar
+# (docs/integrations/spark-ml-and-jvm.md).
 #
 # Rule 1: models import `start`, so its name and arguments must not change.
 from __future__ import annotations
@@ -30,7 +31,7 @@ def start(*jars: str | os.PathLike[str], options: Sequence[str] = ()) -> None:
     if not (home := os.environ.get("JAVA_HOME")):
         raise ModelFailed(
             "the model needs Java, but its worker has none: install Java 11 or later on every worker, and restart "
-            "the nodes; see `idunno docs jvm-models`"
+            "the nodes; see `idunno docs spark-ml-and-jvm`"
         )
     for jar in map(Path, jars):  # the JVM would skip it, and fail later for a missing class
         (jar.parent if jar.name == "*" else jar).stat()

@@ -186,7 +186,7 @@ class Folder:
             raise InvalidArgument(f"{folder} holds a {kind}, which is not trained: save the model that fit() returns")
         else:
             raise InvalidArgument(
-                f"the stage {kind[:120]} ({folder.name}) cannot be served without Spark: see `idunno docs spark-ml` for "
+                f"the stage {kind[:120]} ({folder.name}) cannot be served without Spark: see `idunno docs spark-ml-and-jvm` for "
                 "the stages that can, and for ways around it"
             )
 

@@ -1,4 +1,4 @@
-# Serves a folder that Spark ML has saved, with numpy alone (docs/guides/spark-ml.md).
+# Serves a folder that Spark ML has saved, with numpy alone (docs/integrations/spark-ml-and-jvm.md).
 #
 # Rule 1: a row on which Spark would fail, or which it would skip, gets a row error.
 from __future__ import annotations

@@ -66,7 +66,8 @@ def _regex_tokenizer(slot: Slot) -> Column:
         pattern = translate(given)
     except Untranslatable as error:
         raise stage.unsupported(
-            f"the pattern {given[:80]}", f"it has {error}; see `idunno docs spark-ml` for what a pattern may have"
+            f"the pattern {given[:80]}",
+            f"it has {error}; see `idunno docs spark-ml-and-jvm` for what a pattern may have",
         ) from None
     tokens = partial(split, pattern) if stage.param("gaps", bool) else pattern.findall
     case: Callable[[str], str] = lower if stage.param("toLowercase", bool) else str

@@ -15,7 +15,9 @@ TOKENIZER: Final = "tokenizer.json"
 TOKENIZER_PARTS: Final = ("vocab.json", "merges.txt", "added_tokens.json")
 WEIGHTS: Final = "model.safetensors"
 INDEX: Final = "model.safetensors.index.json"
-WAY_OUT: Final = "deploy a Whisper model, such as hf:openai/whisper-small, or see `idunno docs speech` for other models"
+WAY_OUT: Final = (
+    "deploy a Whisper model, such as hf:openai/whisper-small, or see `idunno docs hub-recipes` for other models"
+)
 _OTHER_SPEECH: Final = re.compile(r"ForCTC$|Speech2Text|SpeechToText|SpeechEncoderDecoder|^Moonshine|^Parakeet")
 
 

@@ -1,4 +1,4 @@
-# The client RPCs for the rules of canaries (docs/guides/canary-and-rollback.md). They are stable:
+# The client RPCs for the rules of canaries (docs/guides/new-versions.md). They are stable:
 # fields may be added, but not removed or changed.
 from __future__ import annotations
 

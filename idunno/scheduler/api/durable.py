@@ -1,4 +1,4 @@
-# Durable requests (docs/guides/durable-requests.md): the call that
+# Durable requests (docs/reference/request-options.md): the call that
 # submits one, and its stored response.
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ def settings_file(assignment: Assignment, files: Sequence[ModelFile], *, is_admi
             "ask an admin to deploy it again"
         )
     if [file.path for file in files] != [FILE] or files[0].size > FILE_BYTES_MAX:
-        raise Unresolvable(f"a model that names servers has only the file {FILE}: see `idunno docs own-servers`")
+        raise Unresolvable(f"a model that names servers has only the file {FILE}: see `idunno docs openai-api`")
     return files[0]
 
 

@@ -25,7 +25,7 @@ def test_the_example_project_answers_as_its_own_model(tmp_path, monkeypatch):
             monkeypatch.setenv(name, cluster.environment()[name])
         monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
         for section in SECTIONS:
-            follow("guides/web-apps.md", section, cluster.members()[0]["http"], check=True)
+            follow("guides/your-project.md", section, cluster.members()[0]["http"], check=True)
         cluster.look("export", "--models", "../fetched", "../exported.toml")
         cluster.look("apply", "../exported.toml")
         assert [model["version"] for model in cluster.json("models")] == [2], "neither file changes anything"

@@ -65,7 +65,7 @@ def test_python_models_of_a_folder_answer_at_every_channel(tmp_path):
 
         cluster.down()
         address = cluster.up()["members"][0]["http"]
-        for block in blocks("guides/python-models.md", "Write a model")[:2]:
+        for block in blocks("guides/your-project.md", "Write a model")[:2]:
             name, _, content = block.removeprefix("# ").partition("\n")
             write(tmp_path, {name: content})
         until(lambda: post(address, "/models/prices", [2, 1, 1]).get("outputs") == [13], "the model that was copied")

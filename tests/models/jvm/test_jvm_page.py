@@ -21,7 +21,7 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("javac"), reason="there is no JDK (apt-get install default-jdk-headless)"),
 ]
 
-PAGE = "guides/jvm-models.md"
+PAGE = "integrations/spark-ml-and-jvm.md"
 EXAMPLE = TOP / "examples" / "pmml"
 PROBE = """
     import jpype

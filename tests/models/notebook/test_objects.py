@@ -105,5 +105,5 @@ def test_other_answers_fail_the_deploy(temporary):
 
 
 def test_the_guide_runs_under_pytest(tmp_path):
-    (tmp_path / "test_guide.py").write_text("\n".join(blocks("guides/notebooks.md")))
+    (tmp_path / "test_guide.py").write_text("\n".join(blocks("guides/trained-models.md", "From a notebook")))
     subprocess.run([sys.executable, "-m", "pytest", "test_guide.py"], cwd=tmp_path, timeout=300, check=True)

@@ -20,7 +20,7 @@ from tests.cluster.harness import free_ports
 from tests.models.reader import DOCS, blocks, follow, shell
 from tests.models.samples import iris, photos
 
-RECIPES = "guides/hub-recipes.md"
+RECIPES = "integrations/hub-recipes.md"
 
 
 @pytest.fixture(scope="module")
@@ -54,16 +54,16 @@ def refusal(name):
 
 
 def test_a_pipeline_of_transformers():
-    model = follow("guides/python-models.md", "Serve a Hugging Face pipeline", check=True)["model"]
+    model = follow(RECIPES, "Any pipeline", check=True)["model"]
     texts = ["Much too long, and dull", "It was fine.", "Grüße aus Köln: 10/10"]
     assert outputs(shlex.join(["mood", *texts])) == [pytest.approx(one, abs=1e-4) for one in model(texts)]
 
 
 @pytest.mark.skipif(not shutil.which("espeak-ng"), reason="espeak-ng, which synthesises the speech, is not installed")
 def test_another_speech_model():
-    assert "`idunno docs speech`" in refusal("facebook/wav2vec2-base-960h")
+    assert "`idunno docs hub-recipes`" in refusal("facebook/wav2vec2-base-960h")
     shell("espeak-ng -s 140 -w talk.wav 'Good morning'")
-    follow("guides/speech.md", "Other speech models")
+    follow(RECIPES, "Other speech models")
     assert "MORNING" in outputs("listener talk.wav")[0]
 
 
@@ -116,9 +116,9 @@ def test_a_language_model_in_the_server_of_transformers():
 
 def test_a_training():
     iris().to_csv("iris.csv", index=False)
-    for code in blocks("guides/training.md")[:2]:
+    for code in blocks("reference/training.md")[:2]:
         name, _, content = code.removeprefix("# ").partition("\n")
         Path(name).write_text(content)
-    shell(blocks("guides/training.md", language="bash")[0])
+    shell(blocks("reference/training.md", language="bash")[0])
     row = iris().drop(columns="species").iloc[0].to_json()
     assert outputs(shlex.join(["iris", row]))[0]["label"] == "setosa"

@@ -105,11 +105,11 @@ def test_spark_reads_a_forest_of_the_default_tests_as_idunno_does(spark, serve, 
 @pytest.mark.usefixtures("folder")
 def test_the_guide(spark, compare):
     passengers().to_csv("passengers.csv", index=False)
-    (code,) = blocks("guides/spark-ml.md", "Deploy a pipeline", "python")
+    (code,) = blocks("integrations/spark-ml-and-jvm.md", "Spark ML", "python")
     for name in ("passengers.csv", "survival"):  # the JVM has another working directory
         code = code.replace(f'"{name}"', repr(str(Path(name).resolve())))
     exec(code, said := {})
-    shell(*blocks("guides/spark-ml.md", "Deploy a pipeline", "bash"))
+    shell(*blocks("integrations/spark-ml-and-jvm.md", "Spark ML", "bash"))
     theirs, labels = said["model"].transform(said["table"]).collect(), said["model"].stages[0].labels
     assert [one["label"] for one in answers()] == [labels[int(row.prediction)] for row in theirs]
     compare("Spark ML", [one["probabilities"] for one in answers()], [row.probability.tolist() for row in theirs])

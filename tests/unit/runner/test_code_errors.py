@@ -131,7 +131,10 @@ def test_a_refusal_that_the_model_handles_is_not_its_failure(serve, handler):
 @pytest.mark.parametrize(
     ("call", "hint"),
     [
-        ("subprocess.run(['/usr/bin/ffmpeg', '-i', '-'])", "starts the program ffmpeg, but .*`idunno docs speech`"),
+        (
+            "subprocess.run(['/usr/bin/ffmpeg', '-i', '-'])",
+            "starts the program ffmpeg, but .*`idunno docs hub-recipes`",
+        ),
         ("subprocess.run('git status', shell=True)", r"starts the program git, but .*no processes \(if"),
     ],
 )

@@ -136,7 +136,11 @@ def test_a_fine_tuned_model_may_have_shards_a_language_and_no_tokenizer_json():
         (without(ORIGINAL, "model.safetensors") | {"pytorch_model.bin": ""}, {}, "save_pretrained"),
         (ORIGINAL, {"quantize": "int4"}, "use int8"),
         (ORIGINAL, {"options": {"beams": "5"}}, "has no option beams"),
-        (ORIGINAL | {"config.json": '{"architectures": ["Wav2Vec2ForCTC"]}'}, {}, "only Whisper.*idunno docs speech"),
+        (
+            ORIGINAL | {"config.json": '{"architectures": ["Wav2Vec2ForCTC"]}'},
+            {},
+            "only Whisper.*idunno docs hub-recipes",
+        ),
         ({"model.nemo": ""}, {"task": SPEECH}, "only Whisper"),
     ],
 )

@@ -80,7 +80,7 @@ class Connection:
                 text = _NO_MECHANISM
             raise InvalidArgument(
                 f"the settings for Kafka at {self.address.servers} cannot work: {self._clean(text)}; "
-                "see `idunno docs brokers`"
+                "see `idunno docs streams`"
             ) from None
 
     @contextmanager

@@ -1,4 +1,4 @@
-"""Chooses the partition of an output or a dead letter (see `idunno docs brokers`).
+"""Chooses the partition of an output or a dead letter (see `idunno docs streams`).
 
 The writer must know it before librdkafka gets the message, because it keeps each partition's order.
 """

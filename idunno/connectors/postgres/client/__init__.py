@@ -1,4 +1,5 @@
-# PostgreSQL as the input and output of jobs (docs/guides/postgresql.md). It is a JobConnector.
+# PostgreSQL as the input and output of jobs (docs/integrations/postgresql.md). It is a
+# JobConnector.
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,5 @@
-# How the fields of an entry map to a message's value, key and headers (docs/guides/brokers.md).
+# How the fields of an entry map to a message's value, key and headers
+# (docs/integrations/streams.md).
 #
 # Rule 1: what `fields_of` writes for a stream, `message_of` reads back as it was.
 # Rule 2: an entry that can be read in two ways has a fault, and keeps its fields as headers.

@@ -1,5 +1,5 @@
 # Applications: named compositions of models, in stages, in parallel, or with a latency SLO
-# (docs/guides/pipelines.md).
+# (docs/reference/applications.md).
 #
 # Rule 1: A variant names a model, never an application. So there are no cycles.
 # Rule 2: A version that a variant pins by number exists, and is kept while it is pinned. A variant

@@ -1,4 +1,4 @@
-# The routes /v1/files and /v1/batches (docs/guides/openai-batches.md).
+# The routes /v1/files and /v1/batches (docs/integrations/openai-api.md).
 #
 # Rule 1: the gateway keeps nothing between requests, so any node answers for any file or batch.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# The routes of the dashboard (docs/guides/dashboard.md).
+# The routes of the dashboard (docs/guides/monitoring.md).
 #
 # Rule 1: these routes authenticate the caller (viewers.py) and act with that user's rights.
 # Rule 2: the node encodes snapshots and events. The gateway only forwards them, so an open page

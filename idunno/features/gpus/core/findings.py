@@ -27,7 +27,9 @@ def failed(node: str, gpu: Gpu | None, step: Step, error: str, versions: Mapping
     if gpu is not None:
         text = f"{gpu.device.name} ({gpu.device.id}): {text}"
     advice = (
-        "correct that, and restart the node" if step is Step.DISCOVERY else "look the step up in `idunno docs gpus`"
+        "correct that, and restart the node"
+        if step is Step.DISCOVERY
+        else "look the step up in `idunno docs labels-and-gpus`"
     )
     return Finding("gpus", "problem", text, advice, node, report)
 

@@ -21,7 +21,7 @@ FALLBACK_ADVICE: Final = (
 DEVICE_PREFIX: Final = "/dev/nvidia"
 WSL_DEVICE: Final = "/dev/dxg"
 """Under WSL2 all cards share this file, so the sandbox cannot give a model just one."""
-WSL_PROBLEM: Final = "CUDA is not supported under WSL2: run the node on Linux itself, or see `idunno docs own-servers`"
+WSL_PROBLEM: Final = "CUDA is not supported under WSL2: run the node on Linux itself, or see `idunno docs openai-api`"
 OPTIONS: Final = {
     "use_tf32": "0",  # it would round the operands of float32 products to 10 bits
     "arena_extend_strategy": "kSameAsRequested",  # not doubling: other models share the card

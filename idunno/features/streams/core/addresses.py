@@ -94,7 +94,7 @@ def parse(url: str) -> Address:
     if _SECRET.search(url):
         raise InvalidArgument(
             "a stream's URL is stored and shown, so it cannot hold a password, another secret or an @: set "
-            f"IDUNNO_{rules.broker.upper()}_PASSWORD in the environment of the nodes; see `idunno docs brokers`"
+            f"IDUNNO_{rules.broker.upper()}_PASSWORD in the environment of the nodes; see `idunno docs streams`"
         )
     if len(url) > URL_CHARS_MAX or not unquote(url).isprintable() or re.search(r"[ #]", url):
         raise InvalidArgument(
@@ -146,7 +146,7 @@ def _settings(query: str, rules: _Rules) -> dict[str, str]:
         if name not in rules.settings:
             raise InvalidArgument(
                 f"a {rules.broker} URL takes only the settings {', '.join(rules.settings)}; "
-                "others belong on the nodes: see `idunno docs brokers`"
+                "others belong on the nodes: see `idunno docs streams`"
             )
         pattern, in_words = rules.settings[name]
         if name in settings or not re.fullmatch(pattern, value):

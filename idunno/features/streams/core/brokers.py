@@ -36,7 +36,7 @@ def taken_by(stream: str, group: str) -> str:
     """Why a consumer refuses the group of another stream."""
     return (
         f"the group {group} belongs to the stream {stream}: use another group, "
-        "or see `idunno docs brokers` for how to hand it over"
+        "or see `idunno docs streams` for how to hand it over"
     )
 
 

@@ -1,4 +1,4 @@
-# Attaches a caller's parameters to the content of a request (docs/guides/parameters.md).
+# Attaches a caller's parameters to the content of a request (docs/reference/request-options.md).
 #
 # Rule 1: the model's process checks and converts them. Only parameters that the model is known not
 #         to declare stop here, so that they neither split batches nor need an upgraded node.

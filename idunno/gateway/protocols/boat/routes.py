@@ -1,4 +1,4 @@
-# Boat's HTTP API (docs/guides/migrate/boat.md).
+# Boat's HTTP API (docs/integrations/older-servers.md).
 #
 # Rule 1: every prediction is a durable request.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Throughput and latency in the form of Clipper's metrics (docs/guides/migrate/clipper.md).
+# Throughput and latency in the form of Clipper's metrics (docs/integrations/older-servers.md).
 from __future__ import annotations
 
 import math

@@ -1,5 +1,5 @@
-# Clipper's query API (docs/guides/migrate/clipper.md). Every address also has the management API
-# (admin.py).
+# Clipper's query API (docs/integrations/older-servers.md). Every address also has the management
+# API (admin.py).
 #
 # Rule 1: clients compare the texts of Clipper's errors, so those are kept to the letter.
 from __future__ import annotations

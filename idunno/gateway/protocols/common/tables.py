@@ -1,4 +1,4 @@
-# Responses as a table, for `Accept: text/csv` (docs/guides/tables.md).
+# Responses as a table, for `Accept: text/csv` (docs/guides/predictions.md).
 #
 # Rule 1: pyarrow is imported and used only in a thread, never on the loop.
 from __future__ import annotations

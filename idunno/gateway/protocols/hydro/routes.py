@@ -1,5 +1,5 @@
 # Hydro-serving's APIs: the manager and gateway of 2017 (/api/v1), and the gateway of 3.0
-# (docs/guides/migrate/hydro-serving.md).
+# (docs/integrations/older-servers.md).
 #
 # Rule 1: pipelines, weighted services, services and endpoints are applications with the label KIND.
 #         The last two have their kind before their name, because they often share it with a model

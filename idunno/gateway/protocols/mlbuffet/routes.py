@@ -1,4 +1,4 @@
-# MLBuffet 1's HTTP API (docs/guides/migrate/mlbuffet.md).
+# MLBuffet 1's HTTP API (docs/integrations/older-servers.md).
 #
 # Rule 1: MLBuffet's texts are kept to the letter. The status of a response is the code in its body.
 # Rule 2: an ONNX model that is uploaded here gets pixels of 0 to 255, as it did there.

@@ -1,5 +1,5 @@
-# MLBuffet 2's HTTP API (docs/guides/migrate/mlbuffet.md): a tag is a model, and its default is the
-# version that serves.
+# MLBuffet 2's HTTP API (docs/integrations/older-servers.md): a tag is a model, and its default is
+# the version that serves.
 #
 # Why an address of its own: GET and POST of /api/v1/models/NAME mean other things in MLBuffet 1.
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# The API of MLflow's scoring server (docs/guides/migrate/mlflow.md). It names no model, so it is
+# The API of MLflow's scoring server (docs/integrations/mlflow.md). It names no model, so it is
 # served below /models/NAME, and at the root of an address that is bound to one model.
 #
 # Rule 1: an MLflow model's process answers with MLflow's own code. Any other model reads the body

@@ -1,4 +1,4 @@
-# The routes of the OpenAI API that call a model (docs/guides/openai-api.md).
+# The routes of the OpenAI API that call a model (docs/integrations/openai-api.md).
 #
 # Rule 1: the gateway reads only the model's name, and whether a chat streams. The model's process
 #         reads the rest, and writes the response (models/openai.py).

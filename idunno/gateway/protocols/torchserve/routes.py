@@ -1,5 +1,5 @@
 # TorchServe's inference API, and the model list of its management API
-# (docs/guides/migrate/other-servers.md).
+# (docs/integrations/other-servers.md).
 #
 # Rule 1: a version in a path is the one that the model's archive states, however often it was
 #         deployed. Only for other models it is idunno's number.

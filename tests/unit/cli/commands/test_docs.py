@@ -47,6 +47,13 @@ def test_moved_pages_are_gone_and_their_targets_exist():
         assert not anchor or section(known[page].read_text("utf-8"), anchor)
 
 
+def test_a_former_name_shows_the_section_that_took_it_over(idunno):
+    shown = idunno.ok("docs", "web-apps").out  # the guide, although a reference page has this name too
+    assert shown.startswith("## FastAPI and Flask\n")
+    assert "\n## " not in shown
+    assert "`idunno docs guides/your-project`" in shown
+
+
 def test_a_section_includes_its_code_and_subsections():
     wanted = "## A model's `log`\n\n```bash\n# a comment\n```\n\n### Below\n\nText."
     assert section(f"# Page\n\n{wanted}\n\n## Next\n", "a-models-log") == wanted
