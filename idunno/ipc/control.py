@@ -31,6 +31,8 @@ REQUEST_FRAME_BYTES_MAX: Final = 65 * 1024 * 1024
 LENGTH: Final = struct.Struct("<I")
 WORKING_FOLDER: Final = "idunno-model"
 """The name of a model's folder if it is a writable copy."""
+NEIGHBOURS: Final = 16
+"""On each side of a task. So many rejected rows in a row also fail a large task."""
 SOURCES_MAX: Final = 2
 """Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index
 again."""
@@ -90,6 +92,11 @@ class Skipped(msgspec.Struct, frozen=True):
     bits: bytes = b""  # one for each row from `first` on, as numpy packs them; empty: none is set
 
 
+def around(first: int, last: int) -> range:
+    """A task's rows and their neighbours, which show whether the model takes any rows at all."""
+    return range(max(0, first - NEIGHBOURS), last + NEIGHBOURS)
+
+
 class Run(msgspec.Struct, frozen=True, tag="run"):
     path: str
     kind: str
@@ -106,6 +113,7 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     split: Scoring | None = None  # as in Count; the output is a part
     skipped: Skipped | None = None  # set in a stage, whose output is blocks even for a split
     threads: int = 0  # a limit for this task; 0: as in Load
+    has_neighbours: bool = False  # the file also has the rows `around` these
     with_notes: bool = False  # the result has the model's notes on all rows
 
 

@@ -12,7 +12,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.structs import AsDataclass
-from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.datasets.spec import DatasetNote, DatasetSpec
 from idunno.wire.calls import Actor, Empty, Method, Role
 
 _ZONE: Final = re.compile(r"[A-Z][A-Za-z0-9_+/-]{0,63}")  # not "localtime", which differs between nodes
@@ -56,6 +56,9 @@ class ScheduleInfo(ScheduleSpec, frozen=True, kw_only=True):
     last_state: str = ""  # of that run: success | failed | cancelled
     last_error: str = ""
     last_success: str | None = None
+    # These are from the last run's report, while its job is kept.
+    last_row_errors: int | None = None
+    last_notes: list[DatasetNote] = []  # the first ones; only for admins and the user whom it ran as
 
     def is_visible_to(self, actor: Actor) -> bool:
         return actor.may(Role.USER if actor.name in (self.owner, self.runs_as, *self.co_owners) else Role.ADMIN)

@@ -126,11 +126,15 @@ def _show(schedules: Sequence[ScheduleInfo]) -> None:
         ("next run", lambda info: _minute(info.next_run)),
         ("last run", lambda info: _minute(info.last_run)),
         ("result", lambda info: info.last_state or None),
+        ("row errors", lambda info: info.last_row_errors),
         ("job", lambda info: info.job or None),
         ("reason", lambda info: info.reason or info.last_error),
     ]
-    spare = ["reason", "output", "last run", "cron", "runs as", "model", "owner"]
+    spare = ["reason", "output", "last run", "cron", "runs as", "model", "owner", "job"]
     render.table_of(schedules, *columns, ids=("job", "reason"), spare=spare, reason="reason")
+    for info in schedules:
+        for one in info.last_notes:
+            note(f"{info.name}: {datasets.note_line(one)}")
 
 
 COMMANDS = (schedule,)

@@ -8,6 +8,8 @@ import msgspec
 
 from idunno.base.structs import AsDataclass
 
+NOTES_SHOWN: Final = 5
+"""Of each run in a list of many."""
 _IN_VERSION_7: Final = frozenset(
     {"model", "input", "output", "keep", "keep_all", "column", "params", "format", "escape_formulas", "schema"}
     | {"per_file", "batch_size", "all", "retry_errors", "dry_run", "delete", "share_results", "retain"}

@@ -44,6 +44,7 @@ KINDS: Final = {
     "drift": ("models have drifted", "idunno drift --help"),
     "stream": ("streams have problems", "idunno stream ls"),
     "schedule": ("schedules have problems", "idunno schedule ls"),
+    "dataset": ("dataset runs have warnings", "idunno jobs"),
     "node-stopped": ("machines are stopped", "idunno members"),
     "clone": ("copies of running machines were started", "idunno join --help"),
     "certificate": ("certificates need to be renewed", "idunno doctor"),

@@ -41,6 +41,7 @@ from idunno.membership.detector import Membership
 from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import BrokenApplication, UnreadyModel, lacking_workers, refused_clone
+from idunno.node.services.dataset_warnings import dataset_warnings
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
     LeaderView,
@@ -240,6 +241,8 @@ class StatusService:
         reported = self._health.problems(leader_view.problems if leader_view else None)
         reported += [refused_clone(node, address) for node, address in self._clones().items()]
         reported += failing_targets(machine.secrets)
+        schedules = list(self._schedules_for(actor))
+        reported += dataset_warnings(machine.ledger, schedules, actor, self._node.now_ms())
         return StatusInputs(
             cluster=machine.roster.cluster,
             me=self._node.driver.me,
@@ -269,7 +272,7 @@ class StatusService:
             reported=[*reported, *lacking_workers(machine.registry.models(), reported)],
             awaited=list(self._health.awaited()),
             broken=list(broken_applications(machine)),
-            schedules=list(self._schedules_for(actor)),
+            schedules=schedules,
         )
 
 

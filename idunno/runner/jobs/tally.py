@@ -1,7 +1,7 @@
 # Counts the outputs and errors of a task.
 #
 # Rule 1: an error is a row error only if the model succeeds on other rows. So a task fails as a
-#         whole if the model rejects all its rows.
+#         whole if the model rejects all its rows, and their neighbours too if they are few.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
@@ -34,10 +34,14 @@ class Tally:
     def is_hopeless(self) -> bool:
         return self._rejected >= HOPELESS_ROWS and not self.done
 
+    @property
+    def is_all_rejected(self) -> bool:
+        return bool(self._rejected) and not self.done
+
     def check(self, withheld: Sequence[str] = ()) -> None:
         """Raises BatchRejected if the model rejected rows, and succeeded on none. `withheld`: kept
         columns that it did not get."""
-        if self._rejected and not self.done:
+        if self.is_all_rejected:
             name = next((name for name in withheld if repr(name) in self._first.reason), "")
             hint = f": the model does not get the kept column {name}; keep all columns to send it too" if name else ""
             failure = OutputRejected if self._first.for_output else BatchRejected

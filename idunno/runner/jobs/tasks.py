@@ -12,7 +12,7 @@ from idunno.base.latency import TimingTotal
 from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import TaskChunkSize
-from idunno.ipc.control import Run, TaskResult
+from idunno.ipc.control import Run, TaskResult, around
 from idunno.jobs.datasets.notes import Notes
 from idunno.models import options, parameters, plans, results
 from idunno.models.batching import BatchPolicy
@@ -63,8 +63,9 @@ class Tasks:
         for first, last in task.more if ran.content else ():
             if (ran, *more)[-1].signature is not None:  # the others must run by that verdict
                 break
+            other = replace(task, first=first, last=last, out_path="", more=[], has_neighbours=False)
             try:  # without a path, an output that is not inline is an OSError
-                more.append(self._run(model, replace(task, first=first, last=last, out_path="", more=[]), observer))
+                more.append(self._run(model, other, observer))
             except (IdunnoError, OSError, MemoryError):  # it is run again alone, and reports its error then
                 break
         return replace(ran, more=more)
@@ -132,7 +133,8 @@ class Task:
         # A small file may have only bad rows. The sample has shown that the model takes others.
         # So may the few rows of a task that an application sends to this model.
         is_split = task.split is not None and task.last - task.first == self._source.count()
-        if tally.is_hopeless or tally.out_of_memory or not (is_split or task.skipped):
+        is_suspect = tally.is_all_rejected and not (is_split or task.skipped)
+        if tally.is_hopeless or tally.out_of_memory or (is_suspect and not self._takes_neighbour()):
             tally.check(() if signature.inputs[0].columns else self._chosen.keep)
         result = TaskResult(
             tally.done, tally.errors, out.size, timing.record(), self._for_version, tally.out_of_memory, out.content
@@ -221,6 +223,18 @@ class Task:
             ):
                 return True
         return step <= 1
+
+    def _takes_neighbour(self) -> bool:
+        """Whether the model takes a row near the task's. So a small task gets the row errors that a
+        large one would. Generated text takes too long to be thrown away."""
+        task, context = self._task, replace(self.context, observer=None)
+        for row in around(task.first, task.last) if task.has_neighbours and not context.signature.stepwise else ():
+            if not task.first <= row < task.last and row < self._source.count():
+                self._pause()
+                chunk = read_chunk(self._source, row, row + 1, Budget())
+                if not run_chunk(self._model, chunk, task.rules, context).errors:
+                    return True
+        return False
 
     # -- the scope of a verdict --------------------------------------------------------------------
 

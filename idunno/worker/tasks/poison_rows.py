@@ -79,14 +79,14 @@ async def run_task(processes: Processes, request: Run, suspects: Collection[int]
     """
     bad: dict[int, str] = {}
     for row in suspects:
-        if error := await _fails_alone(processes, replace(request, first=row, last=row + 1)):
+        if error := await _fails_alone(processes, replace(request, first=row, last=row + 1, has_neighbours=False)):
             bad[row] = error
     try:
         ran = await processes.run(replace(request, bad=bad))
     except ModelDied as death:
         if death.killed:
             raise
-        found = await _search(processes, replace(request, bad=bad, more=[]))
+        found = await _search(processes, replace(request, bad=bad, more=[], has_neighbours=False))
         if not found:
             raise
         raise PoisonRows({*bad, *found}, next(iter(found.values()))) from death

@@ -116,7 +116,8 @@ class OneModel:
                 others = self._companions() if state.group else []
                 more = [(other.lease.first, other.lease.last) for other in others]
                 request = file.request(self.reader_counts()[0], range(lease.first, lease.last), self._out_path)
-                result = await session.run(replace(request, inline=INLINE_BYTES_MAX, more=more), file.row_s)
+                request = replace(request, inline=INLINE_BYTES_MAX, more=more, has_neighbours=state.has_neighbours)
+                result = await session.run(request, file.row_s)
                 for other, own in zip(others, result.more, strict=False):
                     is_complete = own.done + own.errors == other.lease.last - other.lease.first
                     if is_complete and own.signature is None and not own.short:

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from typing import Final
 
 from idunno.base.errors import InvalidArgument, RowsInteract
-from idunno.ipc.control import EDGE_BYTES, RowCount
+from idunno.ipc.control import EDGE_BYTES, RowCount, around
 from idunno.jobs.datasets.delta import DeltaInput
 from idunno.jobs.datasets.pieces import INTERACTING, Scoring
 from idunno.models import plans
@@ -49,7 +49,9 @@ class StoredInput:
 
     def fetch(self) -> AbstractAsyncContextManager[InputFile]:
         """Hold a local file with the task's rows."""
-        return self._pinned(_ranges(self._scorer.reader_counts(), range(self._lease.first, self._lease.last)))
+        first, last = self._lease.first, self._lease.last
+        rows = around(first, last) if self._state.has_neighbours else range(first, last)
+        return self._pinned(_ranges(self._scorer.reader_counts(), rows))
 
     @asynccontextmanager
     async def _pinned(self, ranges: Ranges) -> AsyncIterator[InputFile]:

@@ -74,6 +74,8 @@ class TaskState:
     def __init__(self, lease: Lease, context: TaskContext, cost_us: int) -> None:
         self.lease, self.context, self.cost_us = lease, context, cost_us
         self.is_plan = lease.task == PLAN
+        # A first attempt fetches nothing more for the rows around its own.
+        self.has_neighbours = lease.attempt > 0 or len(lease.input_blocks) == 1
         self.phase = "fetching"
         self.needs_slot = True
         self.computing_from_s: float | None = None  # when it first had a process

@@ -12,7 +12,7 @@ import msgspec
 from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core.traffic import Charts
-from idunno.jobs.datasets.spec import DatasetInfo, FailedFile
+from idunno.jobs.datasets.spec import DatasetInfo, DatasetNote, FailedFile
 from idunno.models.hosted.devices import Device
 from idunno.wire.calls import Actor, Role
 
@@ -153,6 +153,7 @@ class DatasetRow(DatasetInfo, frozen=True, kw_only=True):
     unchanged: int = 0  # files
     failed: int = 0
     failed_files: list[FailedFile]  # the first ones
+    notes: list[DatasetNote] = msgspec.field(default_factory=list)  # likewise
 
 
 class JobRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -250,7 +251,7 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
     return msgspec.structs.replace(
         snapshot,
         you=Viewer(actor.name, actor.role.value),
-        attention=[_with_error(issue, schedules) for issue in snapshot.attention],
+        attention=[issue if issue.kind == "dataset" else _with_error(issue, schedules) for issue in snapshot.attention],
         models=models,
         schedules=schedules,
         jobs=jobs[:JOBS_SHOWN],
@@ -268,10 +269,10 @@ def _with_error(issue: Attention, schedules: Sequence[ScheduleRow]) -> Attention
 
 
 def _without_failed_files(job: JobRow) -> JobRow:
-    """The errors of a dataset job name and quote files that the viewer may not read."""
+    """The errors and notes of a dataset job name and quote files that the viewer may not read."""
     if job.dataset is None:
         return job
-    dataset = msgspec.structs.replace(job.dataset, failed_files=[])
+    dataset = msgspec.structs.replace(job.dataset, failed_files=[], notes=[])
     reason = "" if job.state == "failed" else job.reason
     return msgspec.structs.replace(job, dataset=dataset, reason=reason, failures=[])
 

@@ -17,7 +17,7 @@ from idunno.coordinator.state_machine.schema.records import DatasetRun, JobRecor
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.features.dashboard.core.snapshot import DatasetRow, ScheduleRow
 from idunno.features.schedules.api import ScheduleInfo
-from idunno.jobs.datasets.spec import DatasetReport, FailedFile
+from idunno.jobs.datasets.spec import NOTES_SHOWN, DatasetReport, FailedFile
 from idunno.scheduler.state.views import dataset_info
 
 RUNS_MAX: Final = 50
@@ -43,6 +43,7 @@ def dataset_row(run: DatasetRun) -> DatasetRow:
         unchanged=report.unchanged,
         failed=report.failed,
         failed_files=[FailedFile(file.file, file.error[:300]) for file in report.failed_files[:FAILED_FILES_SHOWN]],
+        notes=report.notes[:NOTES_SHOWN],
     )
 
 

@@ -20,8 +20,26 @@ _NAMED: Final = {
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
 }
+_ALIASES: Final = {"@midnight": "@daily", "@annually": "@yearly"}
+_TO_SUNDAY: Final = re.compile(r"(?i)\b(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)\b(?=\S*\s*$)")
+_PERIODS: Final = (("minutes", 60), ("hours", 24), ("days", 31), ("months", 12), ("weekdays", 7))
 _LINE: Final = re.compile(r"[ -~\t]{1,256}")
 _USAGE: Final = "write minute, hour, day of month, month and day of week, as in '0 2 * * *'"
+
+
+def respelled(cron: str) -> str:
+    """The line without an alias, and with 7 for a Sunday that ends a range."""
+    return _ALIASES.get(cron) or _TO_SUNDAY.sub(r"\1-7", cron)
+
+
+def check_steps(cron: str) -> None:
+    """Raises InvalidArgument for a step that exceeds its field: `*/90` would run every hour."""
+    for field, (unit, period) in zip(cron.split(), _PERIODS, strict=False):
+        if (step := max(map(int, re.findall(r"/(\d+)", field)), default=0)) > period:
+            raise InvalidArgument(
+                f"the cron line {cron[:80]!r} would not run every {step} {unit}, since cron counts them only up to "
+                f"{period}: use a shorter step, or one in a larger unit, as in '0 */2 * * *' for every two hours"
+            )
 
 
 @lru_cache(maxsize=1024)
@@ -29,8 +47,9 @@ def next_due_ms(cron: str, time_zone: str, after_ms: int) -> int:
     """The first due time after `after_ms`. Raises InvalidArgument."""
     from cronsim import CronSim, CronSimError
 
-    line = _NAMED.get(cron, cron)
-    if not _LINE.fullmatch(line) or len(line.split()) != 5:  # the library would take a sixth field for seconds
+    line = respelled(cron) if _LINE.fullmatch(cron) else ""
+    line = _NAMED.get(line, line)
+    if len(line.split()) != 5:  # the library would take a sixth field for seconds
         raise InvalidArgument(f"{cron[:80]!r} is not a cron line: {_USAGE}")
     try:
         moments = CronSim(line, local_time(after_ms // 1000, time_zone))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+import msgspec
 from msgspec.structs import asdict, replace
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
@@ -17,6 +18,7 @@ from idunno.coordinator.state_machine.schema.team_commands import SCHEDULE
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.schedules.service.records import Outcome, Runs, Schedule, Settings
+from idunno.jobs.datasets.spec import NOTES_SHOWN, DatasetReport
 from idunno.wire.calls import Actor, Role
 
 ERROR_MAX: Final = 400
@@ -91,13 +93,14 @@ def writer_of(machine: ClusterStateMachine, schedule: Schedule) -> str:
     return next((job.job for job in machine.ledger.unfinished() if job.dataset and job.dataset.output == output), "")
 
 
-def info_of(machine: ClusterStateMachine, schedule: Schedule) -> ScheduleInfo:
+def info_of(machine: ClusterStateMachine, schedule: Schedule, viewer: Actor | None = None) -> ScheduleInfo:
+    """The schedule's state. For a `viewer` it has what they may see of the last report."""
     settings, runs = schedule.settings, schedule.runs
     if (outcome := outcome_of(machine, schedule)) is not None:  # the leader is about to record it
         runs = ended(runs, outcome)
     next_ms = due_ms(machine, schedule)
     last = runs.last or Outcome("", "", "", 0)
-    return ScheduleInfo(
+    info = ScheduleInfo(
         **asdict(settings.spec),
         owner=settings.owner,
         co_owners=machine.shares.co_owners(SCHEDULE, schedule.name, settings.owner),
@@ -111,3 +114,9 @@ def info_of(machine: ClusterStateMachine, schedule: Schedule) -> ScheduleInfo:
         last_error=last.error,
         last_success=iso_time(runs.success_ms) if runs.success_ms else None,
     )
+    if viewer is None or (job := job_of(machine, schedule, last.job)) is None or job.dataset is None:
+        return info
+    report = msgspec.json.decode(job.dataset.report or b"{}", type=DatasetReport)
+    may_read = viewer.may(Role.USER if viewer.name == job.client else Role.ADMIN)
+    errors = report.row_errors or job.dataset.row_errors  # a run that never committed has only the latter
+    return replace(info, last_row_errors=errors, last_notes=report.notes[:NOTES_SHOWN] if may_read else [])

@@ -14,15 +14,19 @@ function amounts({ state, finished, queries, done, rate: speed, dataset: { files
   return `${scored}, ${rows}${speed ? `, ${rate(speed)} rows/s` : ''}`
 }
 
+const Note = ({ text, is_warning, files, examples }) => html`<li><b>${is_warning ? 'Warning' : 'Note'}</b>: ${withCode(text)}
+  (in ${examples.join(', ')}${files > examples.length && ` and ${count(files - examples.length)} more`})</li>`
+
 function Run(job, now) {
-  const { schedule, failed, failed_files } = job.dataset, id = job.job.slice(0, 8)
+  const { schedule, failed, failed_files, notes = [] } = job.dataset, id = job.job.slice(0, 8)
   const errors = [failed && many(failed, 'failed file'), job.errors && `${many(job.errors, 'row')} with an error`].filter(Boolean).join(', ')
   return html`<li class="job ${job.state}"><div class="who"><h3>${job.model}</h3><p class="quiet">${id}, ${job.client}</p>${schedule && html`<p class="quiet">schedule ${schedule}</p>`}</div>
     <div class="far">${Folders(job.dataset)}${Progress(job)}
       <p><span>${amounts(job)}</span>${errors && html`<span class="bad">${errors}</span>`}</p>
       ${job.reason && html`<div class="reasons">${withCode(job.reason)}</div>`}
       ${failed_files.length ? html`<ul class="reasons">${failed_files.map(f => html`<li><b>${f.file}</b>: ${f.error}</li>`)}
-        ${failed > failed_files.length && html`<li>and ${count(failed - failed_files.length)} more: <code>idunno results ${id}</code></li>`}</ul>` : Failures(job)}</div>
+        ${failed > failed_files.length && html`<li>and ${count(failed - failed_files.length)} more: <code>idunno results ${id}</code></li>`}</ul>` : Failures(job)}
+      ${notes.length > 0 && html`<ul class="reasons">${notes.map(Note)}</ul>`}</div>
     ${TimeLeft(job, now)}</li>`
 }
 

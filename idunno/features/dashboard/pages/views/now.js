@@ -6,7 +6,7 @@ import { Chart, time } from '../chart.js'
 import { Command, isFailing, word, many, rate, took, count, span, withCode, WITH_KEY } from '../ui.js'
 import { Choose } from '../drop.js'
 
-const link = ({ node, model, stream, command }) => command?.startsWith('idunno schedule ') ? '#/datasets' : stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
+const link = ({ node, model, stream, command, kind }) => kind === 'dataset' || command?.startsWith('idunno schedule ') ? '#/datasets' : stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
 const sum = values => values.reduce((a, b) => a + b, 0)
 
 export function Issue({ level, title, why, command, since, node, model, stream }, now) {
