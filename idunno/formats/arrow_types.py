@@ -16,8 +16,9 @@ def common_type(one: Any, other: Any) -> Any:
     if _is_list(one) and _is_list(other):
         items = common_type(one.value_type, other.value_type)
         return None if items is None else pa.list_(items)
-    if pa.types.is_struct(one) and pa.types.is_struct(other) and [a.name for a in one] == [b.name for b in other]:
-        fields = {a.name: common_type(a.type, b.type) for a, b in zip(one, other, strict=True)}
+    if pa.types.is_struct(one) and pa.types.is_struct(other):
+        fields = {field.name: field.type for field in one}
+        fields |= {field.name: common_type(fields.get(field.name, field.type), field.type) for field in other}
         return None if any(kind is None for kind in fields.values()) else pa.struct(fields)
     widens = _family(one) != "" and _family(one) == _family(other)
     try:
@@ -25,6 +26,18 @@ def common_type(one: Any, other: Any) -> Any:
         return pa.unify_schemas(schemas, promote_options="permissive" if widens else "default").types[0]
     except pa.ArrowException:
         return None
+
+
+def grown_type(fixed: Any, other: Any) -> Any:
+    """`fixed`, with the struct fields that only `other` has, and its types in place of null."""
+    if pa.types.is_struct(fixed) and pa.types.is_struct(other):
+        theirs = {field.name: field.type for field in other}
+        both = [field.with_type(grown_type(field.type, theirs.pop(field.name, field.type))) for field in fixed]
+        return pa.struct([*both, *theirs.items()])
+    if _is_list(fixed) and _is_list(other):
+        items = grown_type(fixed.value_type, other.value_type)
+        return fixed if items == fixed.value_type else pa.list_(items)
+    return other if pa.types.is_null(fixed) else fixed
 
 
 def _is_list(kind: Any) -> bool:

@@ -41,6 +41,8 @@ class TableBuilder:
     """Whether the form was fixed and widened beforehand (forms.py), so that outputs may not fit."""
     trailing: Sequence[pa.Field] = ()
     has_error_column: bool = True
+    late: Sequence[pa.Field] = ()
+    """Kept columns that older tables lack. They are renamed if their names are taken."""
     reserved: Sequence[str] = ()
     """The names of columns that are added later, such as the keys of a partition's folder."""
     ignores_case: bool = True
@@ -52,9 +54,9 @@ class TableBuilder:
         fold = str.casefold if self.ignores_case else str
         taken = {fold(name) for name in (*self.reserved, *(field.name for field in self.kept))}
 
-        def unique(name: str, kind: pa.DataType) -> pa.Field:
+        def unique(name: str, kind: pa.DataType, prefix: str = PREFIX) -> pa.Field:
             while fold(name) in taken:
-                name = PREFIX + name
+                name = prefix + name
             taken.add(fold(name))
             return pa.field(name, kind)
 
@@ -63,7 +65,8 @@ class TableBuilder:
         error = unique("error", pa.string())  # in any case, so that no name depends on whether a row failed
         if self.form is not None:
             fields += map(unique, outputs.names(self.form, self.labels), outputs.types(self.form))
-        return pa.schema([*fields, *trailing, error] if self.has_error_column else [*fields, *trailing])
+        fields += [*trailing, error] if self.has_error_column else trailing
+        return pa.schema([*fields, *(unique(field.name, field.type, "input_") for field in self.late)])
 
     def build(
         self,
@@ -71,6 +74,7 @@ class TableBuilder:
         errors: Mapping[int, str],
         leading: Sequence[pa.Array | pa.ChunkedArray] = (),
         trailing: Sequence[pa.Array] = (),
+        late: Sequence[pa.Array | pa.ChunkedArray] = (),
     ) -> pa.Table:
         """The table of consecutive rows. `values` are the outputs of those without an error,
         `errors` is by position, and `leading` has the kept columns or ids. Raises OutputMisfit."""
@@ -82,8 +86,8 @@ class TableBuilder:
             places = pa.array(np.cumsum(~failed) - 1, mask=failed)
             columns = [column.take(places) for column in columns]
             reasons = pa.array(map(errors.get, range(count)), pa.string(), size=count)
-        columns = [*leading, *columns, *trailing]
-        return pa.Table.from_arrays([*columns, reasons] if self.has_error_column else columns, schema=self.schema)
+        columns = [*leading, *columns, *trailing, *([reasons] if self.has_error_column else [])]
+        return pa.Table.from_arrays([*columns, *late], schema=self.schema)
 
     def _output_columns(self, values: Values) -> list[pa.Array]:
         """The flat columns of the outputs. Raises OutputMisfit."""

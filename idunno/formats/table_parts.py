@@ -145,19 +145,19 @@ def partitions(url: str, names: Sequence[str]) -> list[dict[str, Value]]:
     """For each name, the values of its KEY=VALUE folders. Raises InvalidArgument."""
     rows = []
     for name in names:
-        pairs = [folder.split("=", 1) for folder in name.split("/")[:-1] if "=" in folder[1:]]
-        rows.append({unquote(key): None if value == NULL else unquote(value) for key, value in pairs})
-        if len(rows[-1]) < len(pairs):
+        rows.append(folder_values(name))
+        if len(rows[-1]) < sum("=" in folder[1:] for folder in name.split("/")[:-1]):
             raise InvalidArgument(f"the folders of {name} in {url} name a column twice: give a longer prefix")
         if rows[-1].keys() != rows[0].keys():
             raise InvalidArgument(
                 f"the folders of {names[0]} and {name} in {url} name different columns: give a prefix with one table"
             )
-    types = {key: _type_of([value for row in rows if (value := row[key]) is not None]) for key in rows[0]}
+    types = {key: type_of([value for row in rows if (value := row[key]) is not None]) for key in rows[0]}
     return [{key: None if row[key] is None else kind(row[key]) for key, kind in types.items()} for row in rows]
 
 
-def _type_of(values: Sequence[str]) -> type:
+def type_of(values: Collection[str]) -> type:
+    """int or float if that keeps the spelling of all values; else str."""
     if all(map(_INTEGER.fullmatch, values)):
         return int
     return float if all(map(_DECIMAL.fullmatch, values)) else str

@@ -139,6 +139,15 @@ class OpenLog(msgspec.Struct, frozen=True, tag="open-log"):
     out_path: str = ""
 
 
+class UniteKept(msgspec.Struct, frozen=True, tag="unite_kept"):
+    """Add the kept columns of some files to those of a dataset. It needs no model."""
+
+    kept: bytes  # an Arrow schema, as are the next
+    of_files: list[bytes]
+    spec: DatasetSpec
+    is_new: bool  # no part has these types yet
+
+
 class Sample(msgspec.Struct, frozen=True, tag="sample"):
     """Find the types of a dataset, and the cost of its rows."""
 
@@ -148,6 +157,7 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     is_stage: bool = False  # the model's outputs are not those of the parts
     # If the copies have so many rows, a slow model gets a short check for interacting rows.
     hurried_rows: float = float("inf")
+    keys: tuple[str, ...] = ()  # of the folders
 
 
 class Direct(msgspec.Struct, frozen=True, tag="direct"):
@@ -176,6 +186,7 @@ class FixOutputs(msgspec.Struct, frozen=True, tag="fix-outputs"):
 
     sampled: Sampled
     spec: DatasetSpec
+    keys: tuple[str, ...] = ()  # of the folders
 
 
 class Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -206,6 +217,7 @@ Request: TypeAlias = (
     | Run
     | Inspect
     | OpenLog
+    | UniteKept
     | Sample
     | Direct
     | Continue
@@ -259,6 +271,8 @@ class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
     layout: Layout | None = None  # None: other bytes are needed, which are `ranges` if it is Parquet
     ranges: list[tuple[int, int]] = []  # with a layout: the bytes of Parquet that the piece's rows need
     paths: dict[str, int] = {}  # each with the first of the piece's rows that holds it
+    kept: bytes = b""  # the response to UniteKept, with its note
+    note: str = ""
 
 
 class LogOpened(msgspec.Struct, frozen=True, tag="log-opened"):

@@ -61,6 +61,7 @@ from idunno.ipc.control import (
     Settle,
     Stop,
     Survey,
+    UniteKept,
 )
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
@@ -146,6 +147,10 @@ class ModelRunner:
                     from idunno.runner.datasets.delta.log import open_log
 
                     return open_log(request)
+                case UniteKept():
+                    from idunno.runner.datasets.kept_columns import unite
+
+                    return unite(request)
                 case Sample():
                     from idunno.runner.datasets.sampling import Sampler as DatasetSampler
 

@@ -30,6 +30,14 @@ _BRACKETS: Final = re.compile(r"(?<!\s)\s*[(\[][^)\]]{0,200}[)\]]\s*$")
 """A unit at the end of a name. The bound and the lookbehind keep a search linear."""
 
 
+class MissingColumns(InvalidArgument):
+    """A table lacks columns that the model or the user has named."""
+
+    def __init__(self, message: str, *, features: Sequence[str] = (), kept: str = "") -> None:
+        super().__init__(message)
+        self.features, self.kept = features, kept
+
+
 @dataclass(frozen=True, slots=True)
 class ColumnSpec:
     """The cells that a model expects in one row, in the order of the model's inputs."""
@@ -42,6 +50,7 @@ class ColumnSpec:
     is_nested: bool = False  # a flat line cannot be mapped to the inputs, as with sequences of rows
     keep: tuple[str, ...] = ()  # as in Options; the model gets only those that it names
     keep_all: bool = False
+    keeps_index: bool = False  # the unnamed one that pandas stores in Parquet
     is_chosen: bool = False  # the caller has given the name, not the model
     is_untyped: bool = False  # the cells stay strings, and `text_mask` is a guess from the first rows
     constants: tuple[tuple[str, Value], ...] = ()  # more columns, unless the file has them: those of its folders
@@ -146,7 +155,8 @@ def find_column(header: Sequence[str], name: str) -> int:
     found = _index_by(with_unnamed(header), str).get(name) or _index_by(header, fold_name).get(fold_name(name), [])
     if len(found) != 1:
         what = "several columns that could be" if found else "no column"
-        raise InvalidArgument(f"the input has {what} {name[:80]}: it has {listed(header, 9)}")
+        message = f"the input has {what} {name[:80]}: it has {listed(header, 9)}"
+        raise InvalidArgument(message) if found else MissingColumns(message, kept=name)
     return found[0]
 
 
@@ -215,8 +225,9 @@ def _match_names(header: Sequence[str], want: ColumnSpec) -> tuple[int, ...]:
         else:
             indices.append(found[0])
     if missing:
-        raise InvalidArgument(
-            f"the input has no column {listed(missing)}: it has {listed(header)}; the model expects {listed(want.names, 9)}"
+        raise MissingColumns(
+            f"the input has no column {listed(missing)}: it has {listed(header)}; the model expects {listed(want.names, 9)}",
+            features=missing,
         )
     return tuple(indices)
 

@@ -31,6 +31,8 @@ def observe_text(evidence: Evidence, cells: Any, *, may_cast: bool) -> None:
     evidence.kinds[int if is_integer else float] += len(numbers) - numbers.null_count
     if is_integer:
         evidence.largest = max(evidence.largest, _largest(numbers))
+    elif not evidence.has_fractions:
+        evidence.has_fractions = not pc.floor(numbers).equals(numbers) or _largest(numbers) >= 2**53
 
 
 def plain_numbers(cells: Any) -> Any:

@@ -37,6 +37,7 @@ from idunno.models.plans import Index, Plan
 from idunno.models.signature import TEXT, Signature, takes_frame, takes_raw
 
 SPARK_VECTOR: Final = ("type", "size", "indices", "values")
+INDEX: Final = "__index_level_"
 WRONG_PYARROW: Final = (
     "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"
 )
@@ -79,26 +80,29 @@ class Columnar(Reader):
             raise NoRows
         if len(set(schema.names)) < len(schema.names):
             raise InvalidArgument("several columns have the same name: give each a unique name")
-        self._constants = {name: scalar_of(value) for name, value in want.constants if name not in schema.names}
-        for name, value in self._constants.items():
+        self.constants = {name: scalar_of(value) for name, value in want.constants if name not in schema.names}
+        for name, value in self.constants.items():
             schema = schema.append(pyarrow.field(name, value.type))
         self._schema = schema
         self.convert: Callable[[Any], Any] = lambda table: table
         """Applied to each Arrow table with the model's columns."""
         nested = {field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in index}
+        kept_index = [name for name in sorted(index) if name in want.keep or want.keeps_index]
+        want = replace(want, keep=tuple(name for name in want.keep if name not in index))
         if not takes_raw(signature):
             _check_no_vector(schema, want)
         self._objects = Objects(
             [{name: [] if nested[name] else 0 for name in nested}], signature, replace(want, is_sparse=False)
         )
         self.used, self._kept, self.note = list(self._objects.keys), list(self._objects.kept), self._objects.note
+        self._kept += (name for name in kept_index if name in schema.names)
         if takes_frame(signature) and want.names:
             self.used = [self.used[index] for index in match_columns(self.used, want).indices]
         self.types = tuple(_number_type(schema.field(name).type) for name in self.used if name in nested)
         """Numpy's type of each column that the model gets."""
         self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self.used)))
         self._has_text = any(spec.type == TEXT for spec in signature.inputs)
-        self._columns = [name for name in dict.fromkeys([*self.used, *self._kept]) if name not in self._constants]
+        self._columns = [name for name in dict.fromkeys([*self.used, *self._kept]) if name not in self.constants]
         if self._parquet is not None:
             with self._input_errors():
                 check_not_encrypted(file, self._parquet, self._stored_columns())
@@ -214,7 +218,7 @@ class Columnar(Reader):
             end += len(batch)
         self._decoded, self._later = (start, batches), later
         table = pyarrow.Table.from_batches(in_one_unit(batches)).slice(first - start, last - first)
-        for name, value in self._constants.items():
+        for name, value in self.constants.items():
             table = table.append_column(name, pyarrow.repeat(value, len(table)))
         for row, sample in self._samples.items():
             if sample is None and first <= row < last:
@@ -330,4 +334,4 @@ def _read_stream(reader: Any) -> tuple[Any, list[Any]]:
 def index_columns(schema: Any) -> set[str]:
     """The columns that are pandas' index."""
     found = (schema.pandas_metadata or {}).get("index_columns", [])
-    return {name for name in found if isinstance(name, str) and name.startswith("__index_level_")}
+    return {name for name in found if isinstance(name, str) and name.startswith(INDEX)}

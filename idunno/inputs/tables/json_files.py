@@ -96,7 +96,7 @@ class JsonLines(RecordFile):
         lines = list(islice((line for line in self._lines_from(first) if line.strip()), last - first))
         self._next = (first + len(lines), self._offset)
         values = (to_row(self._value(line)) for line in lines)
-        ids, kept = range(first, first + len(lines)), self._objects.keep(map(_value, lines))
+        ids, kept = range(first, first + len(lines)), self._objects.keep(map(self._value, lines))
         return Chunk(ids, values if sum(map(len, lines)) > EAGER_BYTES_MAX else list(values), kept)
 
 

@@ -11,6 +11,7 @@ import binascii
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import cache
@@ -26,6 +27,8 @@ from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column
 
 EXACT: Final = "Int64"
 """pandas' integers with missing values. They are used where floats would change a number."""
+DATE: Final = "date"
+"""Only a dataset's keys and `--schema` give a column this type."""
 RARE: Final = 1000
 """Text is a mistake if a column has this many numbers for each."""
 _EXACT_MAX: Final = 2**53
@@ -78,8 +81,10 @@ class Evidence:
 
     def __init__(self, name: str | int, declared: Column | None, reading: Reading) -> None:
         self._name, self._declared, self._reading = name, declared, reading
+        self.is_declared = declared is not None
         self.kinds: Counter[type] = Counter()
         self.largest = 0  # of the integers, without their signs
+        self.has_fractions = False  # not all floats are exact integers
         self._has_values = False  # not all cells are strings
         self._example = ""
         self._parses = reading.parses or (declared is not None and declared.type not in (TEXT, JSON, BYTES))
@@ -98,6 +103,8 @@ class Evidence:
             self.kinds[kind] += count
             if kind is int:
                 self.largest = max(self.largest, abs(cell))  # type: ignore[arg-type]
+            elif not self.has_fractions and kind is float and isinstance(cell, float):
+                self.has_fractions = not cell.is_integer() or abs(cell) >= _EXACT_MAX
             elif kind is str and not self._example:
                 self._example = str(cell)
 
@@ -129,14 +136,14 @@ class Evidence:
             own = self._dates.column(fixed.format)
             has_same_zone = (own.offset_s is None) == (fixed.offset_s is None)
             return replace(same, format=own.format, offset_s=fixed.offset_s if has_same_zone else own.offset_s)
-        if not values or self._declared is not None or fixed.type in (TEXT, JSON):
+        if not values or self._declared is not None or fixed.type in (TEXT, JSON, DATE):
             return same
         fitting = self.kinds[bool] if fixed.type == "bool" else self.kinds[int] + self.kinds[float]
         if self.kinds[_Code] or 2 * fitting < values:
             return self.column(rows)[0]
         if dtype_of(fixed) == "float64" and self.largest > _EXACT_MAX and not self.kinds[float]:
             return replace(same, type=EXACT)
-        return replace(same, type="float64") if self.kinds[float] else same
+        return replace(same, type="float64") if self.has_fractions else same
 
     def _type(self, kinds: set[type]) -> str:
         if kinds <= {int, float}:
@@ -213,7 +220,13 @@ def _as_bytes(cell: object, column: Column) -> object:
         return None
 
 
-_CONVERTERS: Final = {DATETIME: lambda cell, column: dates.parse(cell, column.format), BYTES: _as_bytes}
+def _as_date(cell: object, column: Column) -> object:
+    with suppress(ValueError):
+        return date.fromisoformat(str(cell).strip())
+    return None
+
+
+_CONVERTERS: Final = {DATE: _as_date, DATETIME: lambda cell, column: dates.parse(cell, column.format), BYTES: _as_bytes}
 
 
 def _shown(column: Column) -> object:
@@ -221,7 +234,7 @@ def _shown(column: Column) -> object:
 
 
 def _described(column: Column) -> str:
-    if column.type == DATETIME:
+    if column.type in (DATETIME, DATE):
         return f"dates as {column.format}" if "%" in column.format else "dates: write it as 2026-03-04"
     words = {BYTES: "base64", "bool": "booleans", "int32": "32-bit integers", "int64": "whole numbers"}
     return words.get(column.type, "numbers")
@@ -231,7 +244,7 @@ def dtype_of(column: Column) -> str:
     """Beside a missing value, pandas makes floats of integers, and objects of booleans."""
     if column.nullable and column.type in ("int32", "int64", "bool"):
         return "object" if column.type == "bool" else "float64"
-    return "object" if column.type in (JSON, BYTES) else column.type
+    return "object" if column.type in (JSON, BYTES, DATE) else column.type
 
 
 def to_array(values: list[Any], column: Column) -> Any:

@@ -156,6 +156,7 @@ class Typed(Layer):
         """The columns that need no Python value for each cell."""
         from idunno.inputs.tables import arrow_columns
 
+        schema = [column for column in schema if column.name in cells.columns]
         if not arrow.all_text:
             native = [column for column in schema if column.type == arrow_columns.NATIVE]
             table = arrow.table.select([list(cells.columns).index(column.name) for column in native])

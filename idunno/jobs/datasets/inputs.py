@@ -41,12 +41,16 @@ class Inputs(NamedTuple):
     note: str = ""
     delta: DeltaInput | None = None
     empty: Sequence[str] = ()  # tables of 0 bytes, which are not among the files
+    key_types: dict[str, str] | None = None  # once they are settled (keys.py)
+    misfits: Mapping[str, str] = {}  # the error of each folder whose value does not fit its key's type
 
     @property
     def keys(self) -> dict[str, str]:
         """Of the partitions, each with the name of its type."""
         if self.delta is not None:
             return dict(self.delta.keys)
+        if self.key_types is not None:
+            return self.key_types
         cells = (cell for values in self.partitions.values() for cell in values.items())
         types = {key: getattr(value, "type", type(value).__name__) for key, value in cells if value is not None}
         return {key: types.get(key, "") for key in next(iter(self.partitions.values()))}

@@ -62,6 +62,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     options: dict[str, Any]
     types: Types
     is_fixed: bool = False  # a part was written with these types
+    first_kept: bytes | None = None  # `types.kept` before it grew; None: the run had the rules of 0.4.0
     cost: RowCost
     removed: list[str] = []  # parts that were deleted; a frozen worker may yet write them again
     notes: dict[str, Note] = {}  # an example of each cause that a part names
@@ -73,7 +74,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def options_hash(self) -> str:
-        return hashlib.sha256(msgspec.json.encode((self.options, self.types), order="sorted")).hexdigest()[:16]
+        types = replace(self.types, kept=self.first_kept or self.types.kept)
+        return hashlib.sha256(msgspec.json.encode((self.options, types), order="sorted")).hexdigest()[:16]
 
 
 def is_output_name(name: str) -> bool:

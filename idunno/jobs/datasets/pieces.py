@@ -17,6 +17,7 @@ from idunno.models.signature import Column
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
 Kind: TypeAlias = Literal["", "parquet", "csv", "jsonl", "media", "documents", "shards"]
 """Of an input's files. "": tables whose names do not show their format."""
+TABLE_KINDS: Final = ("", "parquet", "csv", "jsonl")
 GROUPED: Final = ("media", "documents")
 """Each file of these kinds is one row."""
 WITHOUT_COLUMNS: Final = (*GROUPED, "shards")
@@ -24,7 +25,7 @@ INTERACTING: Final = (
     "the model's rows affect each other, so its results would depend on how the input is split: use --per-file if "
     "each file is a unit, or set batch = false in model.toml to run each row by itself"
 )
-TYPE: Final = re.compile(r"(bool|int64|float64|string)(?:\[([1-9]\d{0,5}|)\])?")
+TYPE: Final = re.compile(r"(bool|int64|float64|string|date$)(?:\[([1-9]\d{0,5}|)\])?")
 """Of `--schema`."""
 
 
@@ -67,6 +68,8 @@ class Piece(msgspec.Struct, frozen=True):
     files: list[tuple[str, int]]  # names and sizes; -1: too large to be copied
     span: Span | None = None  # None: all rows
     partition: dict[str, Value] = {}  # the columns that its folders name
+    optional: tuple[str, ...] = ()  # the model's columns that a table may lack: those in `--schema`
+    outer: tuple[str, ...] = ()  # the keys of the input's own path, for which the output has no folders
     delta_schema: bytes = b""  # of the Delta table that has the file
     deletion_vector: bytes = b""  # `span` counts only the rows that it leaves
     referenced: Referenced | None = None  # of a table with a column of media
@@ -100,6 +103,7 @@ class Layout(msgspec.Struct, frozen=True):
     rows: list[Natural] = []  # of each block
     sizes: list[Natural] = []  # the bytes to fetch for each
     text: TextRange | None = None  # all blocks together, of text that can be divided by bytes
+    kept: list[bytes] = []  # Arrow schemas of its kept columns
 
 
 def options_of(spec: DatasetSpec) -> Options:
@@ -111,6 +115,6 @@ def check_schema(schema: dict[str, str]) -> None:
     for name, kind in schema.items():
         if not TYPE.fullmatch(kind):
             raise InvalidArgument(
-                f"{kind[:40]!r} is not a type for {name[:80]}: use bool, int64, float64 or string, for lists with [] "
+                f"{kind[:40]!r} is not a type for {name[:80]}: use bool, int64, float64, string or date, for lists with [] "
                 "or [LENGTH] after it"
             )

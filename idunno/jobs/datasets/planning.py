@@ -199,7 +199,7 @@ class Planner:
                 partition=self._inputs.partitions[folder_of(part.inputs[0].name)],
                 files=len(part.inputs) if last_of_file[part.inputs[0].name] is part else 0,
                 rows=self._rows(part.inputs, part.span),
-                error=part.error,
+                error=self._inputs.misfits.get(folder_of(part.inputs[0].name), part.error),
                 delta_files={file.name: table.files[file.name] for file in part.inputs} if table else {},
                 had_rows=last_of_file[part.inputs[0].name] is part and self._must_have_rows(part),
             )

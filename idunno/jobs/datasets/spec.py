@@ -50,6 +50,8 @@ def option_of_version_8(spec: DatasetSpec) -> str:
     """An option in use that nodes of 0.4.0 would ignore; "" if there is none."""
     if spec.format == "delta":
         return "--format delta"
+    if "date" in spec.schema.values():
+        return "a date in --schema"
     used = (field.name for field in msgspec.structs.fields(spec) if getattr(spec, field.name) != field.default)
     return next((f"--{name.replace('_', '-')}" for name in used if name not in _IN_VERSION_7), "")
 

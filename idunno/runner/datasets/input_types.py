@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -10,8 +10,9 @@ import pyarrow.ipc
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import join_notes
 from idunno.formats import cells
-from idunno.formats.arrow_types import common_type, converted
+from idunno.formats.arrow_types import common_type, converted, grown_type
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.rows import base_of
 from idunno.inputs.tables.arrow_columns import NATIVE
@@ -21,8 +22,8 @@ from idunno.inputs.tables.schemas import dtype_of
 from idunno.jobs.datasets.pieces import TYPE, Types
 from idunno.models.columns import listed
 from idunno.models.results import ESTIMATORS
-from idunno.models.signature import TEXT, Signature, takes_frame
-from idunno.runner.datasets.reading import SplitReader, check_columns
+from idunno.models.signature import TEXT, Column, Signature, takes_frame
+from idunno.runner.datasets.reading import SplitReader, check_columns, note_gaps
 
 _SHOWN: Final = {"double": "float64", "float": "float32", "large_string": "string", TEXT: "string"}
 
@@ -31,7 +32,7 @@ def arrow_type(name: str) -> Any:
     """For a valid type of `--schema`."""
     match = TYPE.fullmatch(name)
     assert match is not None
-    item = pa.type_for_alias(match[1])
+    item = pa.date32() if name == "date" else pa.type_for_alias(match[1])
     return item if match[2] is None else pa.list_(item, int(match[2] or -1))
 
 
@@ -57,7 +58,11 @@ def as_fixed(name: str, column: Any, kind: Any, *, may_cast: bool) -> Any:
         return result
     if not may_cast:
         raise misfit(name, column.type, kind)
+    import pyarrow.compute as pc
+
     text = cells.to_text(column.combine_chunks())
+    if pa.types.is_integer(kind) and pc.any(pc.match_substring(text, ".")).as_py():
+        text = pc.replace_substring_regex(text, r"(\d)\.0*$", r"\1")
     try:
         return text if cells.is_text(kind) else cells.without_blanks(text).cast(kind)
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
@@ -73,8 +78,8 @@ def pandas_types(schema: Any) -> dict[str, str]:
     return {column["name"]: column["numpy_type"] for column in (schema.pandas_metadata or {}).get("columns", ())}
 
 
-def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Container[str]) -> None:
-    """Make it read with these types. `given`: the names in `--schema`. Raises InvalidArgument if
+def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapping[str, str]) -> None:
+    """Make it read with these types. `given`: by `--schema`. Raises InvalidArgument if
     its rows do not fit."""
     if not reader.count():
         _check_header(reader.lone_header, types, signature)
@@ -85,7 +90,7 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Cont
     if (typed := reader.typed) is None:
         return
     if rows := typed.observe(reader.rows, evidence := dict[Any, Any]()):
-        check_columns(evidence, [column.name for column in types.frame], may_lack=has_optional_columns(reader))
+        _check_frame(reader, list(evidence), [column.name for column in types.frame], given)
     reader.schema = tuple(
         evidence[fixed.name].as_part(fixed, rows) if fixed.name in evidence else replace(fixed, nullable=True)
         for fixed in types.frame
@@ -97,7 +102,30 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Cont
             raise InvalidArgument(f"the column {column.name!r} has a time zone in only some of the files")
         if column.nullable != fixed.nullable and takes_frame(signature) and signature.kind not in ESTIMATORS:
             _check_nullable(column.name, _native_type(stored, at) if fixed.type == NATIVE else fixed.type)
+    known = {column.name for column in types.frame}
+    reader.schema = (
+        *(one if one.name in evidence else as_given(one, given.get(str(one.name), "")) for one in reader.schema),
+        *(own.column(rows)[0] for name, own in evidence.items() if name not in known),
+    )
     typed.adopt(reader.schema)
+
+
+def as_given(column: Column, kind: str) -> Column:
+    """The column with a type of `--schema`, unless that is "" or a list."""
+    is_scalar = kind and "[" not in kind
+    return Column(column.name, TEXT if kind == "string" else kind, nullable=column.nullable) if is_scalar else column
+
+
+def _check_frame(reader: SplitReader, own: Sequence[Any], fixed: Sequence[Any], given: Container[str]) -> None:
+    """A file may lack the columns in `--schema`. With `--keep-all`, it may have more named ones."""
+    lacking, extra = set(fixed) - set(own), set(own) - set(fixed)
+    gaps = {name for name in lacking if name in given or has_optional_columns(reader)}
+    added = {name for name in extra if reader.keeps_all and isinstance(name, str) and not lacking}
+    check_columns(extra - added, lacking - gaps, is_frame=True)
+    note_gaps(reader, sorted(map(str, gaps)))
+    if added:
+        note = f"the model gets {listed(sorted(added))} only from some files: --schema NAME=TYPE adds a column to all"
+        reader.note = join_notes(reader.note, note)
 
 
 def _check_header(header: Sequence[str], types: Types, signature: Signature) -> None:
@@ -127,11 +155,13 @@ def hold_parquet(reader: SplitReader, stored: Any, given: Container[str]) -> Non
     source = base_of(reader)
     if not isinstance(source, Columnar):
         return
-    fixed = {field.name: field.type for field in stored if not pa.types.is_null(field.type)}
+    # A model that takes a key as text gets 007 beside 12.
+    words = {key for key, value in source.constants.items() if cells.is_text(value.type) and key not in given}
+    fixed = {one.name: one.type for one in stored if not pa.types.is_null(one.type) and one.name not in words}
 
     def convert(table: Any) -> Any:
         columns = {
-            name: as_fixed(name, column, fixed.get(name, column.type), may_cast=name in given)
+            name: as_fixed(name, column, grown_type(fixed.get(name, column.type), column.type), may_cast=name in given)
             for name, column in zip(table.column_names, table.columns, strict=True)
         }
         return pa.table(columns, metadata=stored.metadata)

@@ -18,6 +18,7 @@ from idunno.inputs.tables.json_files import NotJson
 from idunno.ipc.control import Inspect, Inspected
 from idunno.jobs.datasets.pieces import Layout, Span, TextRange
 from idunno.models import options
+from idunno.runner.datasets.kept_columns import kept_schemas
 from idunno.runner.datasets.media import paths_in, shard_layout
 from idunno.runner.datasets.reading import open_table
 
@@ -39,6 +40,11 @@ def _open(request: Inspect) -> Reader:
     return base_of(open_table(request.path, request.piece, request.signature, options.decode(request.options)))
 
 
+def _kept(request: Inspect, table: Reader) -> list[bytes]:
+    chosen = options.decode(request.options)
+    return kept_schemas(table, request.piece) if chosen.keep or chosen.keep_all else []
+
+
 def _footer(request: Inspect) -> Inspected:
     size = os.path.getsize(request.path)
     with open(request.path, "rb") as file:
@@ -54,6 +60,7 @@ def _footer(request: Inspect) -> Inspected:
         return Inspected(ranges=[(size - length, size)])
     with closing(_open(request)) as table:
         assert isinstance(table, Columnar)
+        kept = [] if request.piece.span else _kept(request, table)
         span = request.piece.span or Span(0, table.count())
         groups = [
             (rows, list(chunks))
@@ -62,7 +69,7 @@ def _footer(request: Inspect) -> Inspected:
         ]
     needed = [chunk for _, chunks in groups for chunk in chunks]
     sizes = [sum(chunk.total_compressed_size for chunk in chunks) for _, chunks in groups]
-    return Inspected(Layout([len(rows) for rows, _ in groups], sizes), _ranges(needed))
+    return Inspected(Layout([len(rows) for rows, _ in groups], sizes, kept=kept), _ranges(needed))
 
 
 def _ranges(chunks: list[Any]) -> list[tuple[int, int]]:
@@ -93,8 +100,8 @@ def _text(request: Inspect) -> Layout | None:
         raise
     with closing(table):
         if not head or not isinstance(table, RecordFile) or not table.has_offsets:
-            return None if is_cut else Layout([table.count()], [size])
-        index = table.plan().index
+            return None if is_cut else Layout([table.count()], [size], kept=_kept(request, table))
+        index, kept = table.plan().index, _kept(request, table)
     assert index is not None
     ends = len(index.offsets)
     if is_cut:  # the last record is incomplete, and with an open quotation mark it looks like many
@@ -103,7 +110,7 @@ def _text(request: Inspect) -> Layout | None:
             return None
     rows, offsets = index.rows[:ends], index.offsets[:ends]
     text = TextRange(head, offsets[0] + shift, offsets[-1] + shift, 0)
-    return Layout([b - a for a, b in pairwise(rows)], [b - a for a, b in pairwise(offsets)], text)
+    return Layout([b - a for a, b in pairwise(rows)], [b - a for a, b in pairwise(offsets)], text, kept)
 
 
 def _head_bytes(path: str) -> int:

@@ -18,13 +18,15 @@ from idunno.formats.table_builder import OutputMisfit, TableBuilder
 from idunno.formats.values import Values, values_of
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
+from idunno.inputs.tables.columnar import INDEX
+from idunno.inputs.tables.constants import scalar_of
 from idunno.jobs.datasets.notes import Notes
 from idunno.jobs.datasets.pieces import WITHOUT_COLUMNS, Scoring
 from idunno.models.results import Block
 from idunno.runner.datasets.delta.files import as_stored, storable
 from idunno.runner.datasets.delta.vectors import deleted_rows
 from idunno.runner.datasets.input_types import as_fixed, schema_of
-from idunno.runner.datasets.reading import check_columns
+from idunno.runner.datasets.kept_columns import LATE, as_spelled_in, marks, repeats_key
 from idunno.runner.encoders.blocks import output_columns
 from idunno.runner.interface.model import Rejected, Results
 
@@ -58,8 +60,12 @@ class PartEncoder:
 
     def __init__(self, scoring: Scoring, labels: Sequence[str]) -> None:
         self._scoring = scoring
-        self._keys = {key.casefold() for key in scoring.piece.partition}
-        self._kept = [field for field in schema_of(scoring.types.kept) if field.name.casefold() not in self._keys]
+        keys = {key.casefold() for key in scoring.piece.partition if key not in scoring.piece.outer}
+        fields = schema_of(scoring.types.kept)
+        self._kept = [
+            one.remove_metadata() for one in fields if LATE not in marks(one) and one.name.casefold() not in keys
+        ]
+        self._late = [one for one in fields if LATE in marks(one)]
         self._builder = TableBuilder(
             kept=self._kept,
             ids=[pa.field("file", pa.string()), pa.field("row", pa.int64())],
@@ -67,7 +73,8 @@ class PartEncoder:
             labels=labels,
             is_settled=True,
             trailing=[pa.field("model_version", pa.int64())],
-            reserved=list(self._keys),
+            late=self._late,
+            reserved=list(keys),
         )
         schema = self._builder.schema
         self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(schema))))
@@ -95,10 +102,11 @@ class PartEncoder:
         unread = [bad.error for _, bad in sorted(found.errors.items()) if not isinstance(bad, Rejected)]
         self.unread += len(unread)
         self.first_error = self.first_error or next(iter(unread), "")
-        leading = self._kept_columns(kept) if self._kept else self._ids(ids)
+        columns = self._kept_columns(kept, count)
+        leading, late = columns[: len(self._kept)] or self._ids(ids), columns[len(self._kept) :]
         version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version) if versions is None else versions)
         try:
-            self._tables.append(self._builder.build(_stored_values(count, found), errors, leading, [version]))
+            self._tables.append(self._builder.build(_stored_values(count, found), errors, leading, [version], late))
         except OutputMisfit as error:
             advice = "give that output a type with --schema, as in score=float64 or tags=string[]"
             raise InvalidArgument(f"{error}: {advice}") from None
@@ -130,25 +138,34 @@ class PartEncoder:
         rows = np.arange(ids.start, ids.stop)
         return [pa.repeat(name, len(ids)), arrow_arrays.of_numbers(rows + self._gaps.searchsorted(rows, "right"))]
 
-    def _kept_columns(self, kept: pa.Table) -> list[pa.ChunkedArray]:
+    def _kept_columns(self, kept: pa.Table | None, count: int) -> list[pa.ChunkedArray]:
         """The kept columns, with the dataset's order and types. Raises InvalidArgument."""
-        names = [name for name in kept.column_names if name.casefold() not in self._keys]
-        fixed = [field.name for field in self._kept]
-        if self._scoring.spec.keep and list(map(fold_name, names)) == list(map(fold_name, fixed)):
-            kept, names = kept.select(names).rename_columns(fixed), fixed
-        check_columns(names, fixed, may_lack=self._scoring.piece.kind == "jsonl")
-        present = set(names)
-        return [
-            self._kept_column(kept[one.name] if one.name in present else pa.nulls(len(kept)), one) for one in self._kept
-        ]
+        piece, fields = self._scoring.piece, {field.name: field for field in (*self._kept, *self._late)}
+        own = dict(zip(as_spelled_in(fields, kept.column_names), kept.columns, strict=True)) if kept else {}
+        for name in sorted(own.keys() - fields.keys()):
+            self._check_droppable(name, own[name])
+        for name in fields.keys() - own.keys():
+            own[name] = pa.chunked_array([pa.repeat(scalar_of(piece.partition.get(name)), count)])
+        return [self._kept_column(own[name], field) for name, field in fields.items()]
+
+    def _check_droppable(self, name: str, column: pa.ChunkedArray) -> None:
+        """Raises InvalidArgument if the part would lose values without this column."""
+        values = [value for key, value in self._scoring.piece.partition.items() if key.casefold() == name.casefold()]
+        if values and not repeats_key(column, values[0]):
+            raise InvalidArgument(
+                f"its column {name!r} has other values than its folder: rename one of them, or leave it out of --keep"
+            )
+        if not values and not name.startswith(INDEX) and column.null_count < len(column):
+            raise InvalidArgument(
+                f"it has a new column, {name!r}: run again to add it, after `idunno upgrade` if that is due"
+            )
 
     def _kept_column(self, column: pa.ChunkedArray, field: pa.Field) -> pa.ChunkedArray:
         """The column with the field's type. JSON's cells of several types are text, and a chunk may
         have only the numbers of them."""
         is_json_text = self._scoring.piece.kind == "jsonl" and cells.is_text(field.type)
-        return as_fixed(
-            field.name, column, field.type, may_cast=is_json_text or field.name in self._scoring.spec.schema
-        )
+        is_given = field.name in self._scoring.spec.schema or field.name in self._scoring.piece.partition
+        return as_fixed(field.name, column, field.type, may_cast=is_json_text or is_given)
 
     def _write_group(self) -> None:
         table = pa.concat_tables(self._tables)

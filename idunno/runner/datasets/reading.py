@@ -7,13 +7,14 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import accumulate
+from shlex import quote
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.text import document_text
+from idunno.base.text import document_text, join_notes
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.formats.members import media_of
 from idunno.formats.table_parts import TypedText
-from idunno.inputs.common.column_matching import column_spec, fold_name
+from idunno.inputs.common.column_matching import ColumnSpec, MissingColumns, column_spec, fold_name
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Layer, NoRows, Reader, base_of
 from idunno.inputs.common.values import as_read
@@ -77,7 +78,7 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
     want = replace(want, names=names or want.names, constants=constants, is_sparse=True)
     if piece.delta_schema:
         want = replace(want, columnar=partial(DeltaFile, piece))
-    opened = open_by_content(path, piece.kind, signature, want, Plan())
+    opened = _open_with_gaps(path, piece, signature, replace(want, keeps_index=want.keep_all))
     base = base_of(opened)
     if not isinstance(base, Columnar | RecordFile | JsonDocument):
         opened.close()
@@ -96,15 +97,42 @@ def _referenced_file(files: Referenced, path: str) -> EncodedImage | Bad:
         return EncodedImage(os.pread(file.fileno(), place.size, place.offset))
 
 
-def check_columns(own: Collection[object], fixed: Collection[object], *, may_lack: bool = False) -> None:
+def _open_with_gaps(path: str, piece: Piece, signature: Signature, want: ColumnSpec) -> Reader:
+    """Open a table that may lack kept columns, and features that `--schema` names."""
+    try:
+        return open_by_content(path, piece.kind, signature, want, Plan())
+    except MissingColumns as error:
+        lacking = error.features or [error.kept]
+        if error.kept in want.keep:
+            want = replace(want, keep=tuple(name for name in want.keep if name != error.kept))
+        elif len(lacking) >= len(want.names) or dict(want.constants).keys() & lacking:
+            raise
+        elif required := [name for name in lacking if name not in piece.optional]:
+            raise InvalidArgument(f"{error}; {_may_lack(required[0])}") from error
+        else:
+            want = replace(want, constants=(*want.constants, *dict.fromkeys(lacking).items()))
+    opened = _open_with_gaps(path, piece, signature, want)
+    note_gaps(opened, lacking)
+    return opened
+
+
+def _may_lack(name: str) -> str:
+    return f"--schema {quote(f'{name}=TYPE')} makes that column null in the files that lack it"
+
+
+def note_gaps(reader: Reader, names: Sequence[str]) -> None:
+    notes = (f"the column {name} is null in the files that lack it" for name in names)
+    reader.note = join_notes(reader.note, *notes)
+
+
+def check_columns(own: Collection[object], fixed: Collection[object], *, is_frame: bool = False) -> None:
     """Raises InvalidArgument unless a file has the dataset's columns."""
-    if not may_lack and (missing := sorted(map(str, set(fixed) - set(own)))):
-        raise InvalidArgument(f"it lacks {listed(missing)}, which the other files have: correct or remove it")
+    if missing := sorted(map(str, set(fixed) - set(own))):
+        advice = _may_lack(missing[0]) if is_frame else "correct or remove it"
+        raise InvalidArgument(f"it lacks {listed(missing)}, which the other files have: {advice}")
     if extra := sorted(map(str, set(own) - set(fixed))):
-        raise InvalidArgument(
-            f"it has {listed(extra)}, which the other files lack: name the needed columns in model.toml and --keep, "
-            "or detect them again with --all"
-        )
+        advice = "name the needed columns in model.toml" + (f", or {_may_lack(extra[0])}" if is_frame else "")
+        raise InvalidArgument(f"it has {listed(extra)}, which the other files lack: {advice}")
 
 
 class SplitReader(Layer):
@@ -112,7 +140,7 @@ class SplitReader(Layer):
 
     def __init__(self, path: str, piece: Piece, signature: Signature, options: Options) -> None:
         """Raises InvalidArgument."""
-        self.piece = piece
+        self.piece, self.keeps_all = piece, options.keep_all
         self._arguments = path, piece, signature, options
         self._is_positional = piece.kind not in GROUPED and not (
             takes_raw(signature) or column_spec(signature, options).names

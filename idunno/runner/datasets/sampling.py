@@ -29,6 +29,7 @@ from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import arrow_type, hold_to, schema_of
 from idunno.runner.datasets.interaction import checked_across, plan_of
+from idunno.runner.datasets.kept_columns import first_kept, for_spark
 from idunno.runner.datasets.parts import outputs_of, stored_form
 from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.datasets.type_detection import fix_types
@@ -64,18 +65,12 @@ class _Findings:
         self.bytes += sum(array.nbytes for array in outputs.arrays(form, values)) + (kept.nbytes if kept else 0)
         self.first_error = self.first_error or next((bad.error for bad in found.errors.values()), "")
         for field in kept.schema if kept else ():
-            if converted(kept[field.name], _for_spark(field).type) is None:
+            if converted(kept[field.name], for_spark(field).type) is None:
                 self.with_nanoseconds.add(field.name)
         return ()
 
     def finish(self) -> Iterable[bytes]:
         return ()
-
-
-def _for_spark(field: Any) -> Any:
-    """It cannot read nanoseconds, which pyarrow makes of Spark's own timestamps."""
-    is_fine = pa.types.is_timestamp(field.type) and field.type.unit == "ns"
-    return field.with_type(pa.timestamp("us", field.type.tz)) if is_fine else field
 
 
 class Sampler:
@@ -111,12 +106,13 @@ class Sampler:
                 "the sample does not show whether rows affect each other, so they run one by one until that is "
                 "known: batch = true in model.toml is faster"
             )
-        kept = [one if one.name in findings.with_nanoseconds else _for_spark(one) for one in schema_of(types.kept)]
+        kept = [one if one.name in findings.with_nanoseconds else for_spark(one) for one in schema_of(types.kept)]
+        kept = first_kept(kept, self._request.copies[0][1], spec)
         self._notes += case_notes([one.name for one in kept], list(self._request.copies[0][1].partition))
         form = (
             None
             if self._request.is_stage
-            else _fixed_form(findings.form, types, spec, self._model.signature, self._notes)
+            else _fixed_form(findings.form, types, spec, self._request.keys, self._model.signature, self._notes)
         )
         types = replace(types, kept=pa.schema(kept).serialize().to_pybytes(), outputs=form, verdict=self._plan.verdict)
         row_bytes = 16 + findings.bytes // max(1, findings.rows)
@@ -207,14 +203,16 @@ class Sampler:
 def fix_outputs(request: FixOutputs) -> Sampled:
     """Raises InvalidArgument."""
     sampled, notes = request.sampled, [request.sampled.note]
-    form = _fixed_form(stored_form(sampled.types.outputs), sampled.types, request.spec, None, notes)
+    form = _fixed_form(stored_form(sampled.types.outputs), sampled.types, request.spec, request.keys, None, notes)
     return replace(sampled, types=replace(sampled.types, outputs=form), note="; ".join(filter(None, notes)))
 
 
-def _fixed_form(found: Form, types: Types, spec: DatasetSpec, signature: Signature | None, notes: list[str]) -> Form:
+def _fixed_form(
+    found: Form, types: Types, spec: DatasetSpec, keys: Sequence[str], signature: Signature | None, notes: list[str]
+) -> Form:
     """`--schema` goes before the sample, and the signature fills what that leaves open."""
     form = found if isinstance(found, dict) else {}
-    inputs = {*schema_of(types.kept).names}
+    inputs = {*schema_of(types.kept).names, *spec.keep, *keys}
     for own in types.readers or (types,):
         inputs.update(schema_of(own.stored).names, (one.name for one in own.frame), own.positional)
     inputs.update(*((one.name, *one.columns) for one in (signature.inputs if signature else ())))

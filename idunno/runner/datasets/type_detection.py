@@ -8,20 +8,24 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import reduce
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import pyarrow as pa
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.arrow_types import common_type
+from idunno.formats.table_parts import Value
 from idunno.inputs.common.rows import HEAD_ROWS, Budget, base_of
 from idunno.inputs.tables.arrow_columns import NativeEvidence
 from idunno.inputs.tables.columnar import Columnar
+from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.schemas import Evidence
+from idunno.jobs.datasets.keys import schema_type
 from idunno.jobs.datasets.pieces import Types
-from idunno.models.signature import TEXT, Column
-from idunno.runner.datasets.input_types import arrow_type, has_optional_columns, hold_parquet
+from idunno.models.signature import Column
+from idunno.runner.datasets.input_types import arrow_type, as_given, has_optional_columns, hold_parquet
+from idunno.runner.datasets.kept_columns import as_spelled_in, portable
 from idunno.runner.datasets.reading import SplitReader
 
 CATEGORIES_MAX: Final = 1_000
@@ -42,23 +46,38 @@ def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple
                 hold_parquet(reader, stored, given)
                 reader.typed.observe(reader.rows, own := dict[Any, Any]())
                 by_file[reader] = own
+    cells = (cell for reader in by_file for cell in _added_keys(reader).items())
+    keys = {key: schema_type(value) for key, value in cells if value is not None}
     nullable = {name for nulls in footers.values() for name in +nulls}
-    frame = _frame(_agreeing(by_file) or list(by_file), given, nullable)
-    kept_schema = _unified(kept, given, is_union=all(map(has_optional_columns, readers)))
+    frame = _frame(_agreeing(by_file, given) or list(by_file), given, nullable, keys)
+    kept_schema = _unified(kept, given, is_union=True)
     types = Types(
         positional=Counter(reader.positional for reader in readers).most_common(1)[0][0],
         stored=stored.serialize().to_pybytes(),
         frame=tuple(frame),
-        kept=pa.schema(map(_portable, kept_schema)).serialize().to_pybytes(),
+        kept=pa.schema(map(portable, kept_schema)).serialize().to_pybytes(),
     )
     return types, list(frame.values())
 
 
-def _usual(names: Iterable[Collection[Any]]) -> frozenset[Any]:
-    return next((usual for usual, _ in Counter(map(frozenset, names)).most_common(1)), frozenset())
+def _added_keys(reader: SplitReader) -> dict[str, Value]:
+    """The keys that a text file gets as cells, which do not show their types."""
+    base = base_of(reader)
+    if isinstance(base, Delimited):
+        return {key: value for key, value in reader.piece.partition.items() if key not in base.used}
+    if isinstance(base, Columnar):
+        return {}
+    row = next(iter(cast(Iterable[object], base.read(0, 1, Budget()).rows)))
+    cells = row if isinstance(row, dict) else {}
+    return {key: value for key, value in reader.piece.partition.items() if cells.get(key) == str(value)}
 
 
-def _agreeing(by_file: Mapping[SplitReader, Mapping[Any, Any]]) -> list[SplitReader]:
+def _usual(names: Iterable[Collection[Any]], optional: Collection[str]) -> frozenset[Any]:
+    counts = Counter(frozenset(own).difference(optional) for own in names)
+    return next((usual for usual, _ in counts.most_common(1)), frozenset())
+
+
+def _agreeing(by_file: Mapping[SplitReader, Mapping[Any, Any]], given: Collection[str]) -> list[SplitReader]:
     """One file with words in a column of numbers must not make it text in all."""
     with_words: dict[Any, list[SplitReader]] = defaultdict(list)
     numeric: Counter[Any] = Counter()
@@ -69,14 +88,18 @@ def _agreeing(by_file: Mapping[SplitReader, Mapping[Any, Any]]) -> list[SplitRea
             elif isinstance(evidence, Evidence) and evidence.kinds[int] + evidence.kinds[float]:
                 numeric[name] += 1
     odd = {reader for name, readers in with_words.items() if len(readers) <= numeric[name] for reader in readers}
-    usual = _usual(by_file.values())
+    usual = _usual(by_file.values(), given)
     return [
-        one for one, own in by_file.items() if one not in odd and (own.keys() == usual or has_optional_columns(one))
+        one
+        for one, own in by_file.items()
+        if one not in odd and (own.keys() - given == usual or has_optional_columns(one))
     ]
 
 
-def _frame(readers: Sequence[SplitReader], given: Mapping[str, str], nullable: Collection[str]) -> dict[Column, str]:
-    """The columns of these files as one table, each with a note."""
+def _frame(
+    readers: Sequence[SplitReader], given: Mapping[str, str], nullable: Collection[str], keys: Mapping[str, str]
+) -> dict[Column, str]:
+    """The columns of these files as one table, each with a note. `keys`: their types."""
     pooled: dict[Any, Any] = {}
     rows = sum(typed.observe(reader.rows, pooled) for reader in readers if (typed := reader.typed))
     columns = {}
@@ -87,7 +110,9 @@ def _frame(readers: Sequence[SplitReader], given: Mapping[str, str], nullable: C
                 column, categories=evidence.categories if len(evidence.categories) <= CATEGORIES_MAX else ()
             )
         elif kind and "[" not in kind:
-            column, note = Column(name, TEXT if kind == "string" else kind, nullable=column.nullable), ""
+            column, note = as_given(column, kind), ""
+        elif name in keys and not evidence.is_declared:
+            column, note = as_given(column, keys[name]), ""
         columns[replace(column, nullable=column.nullable or name in nullable or kind == "bool")] = note
     return columns
 
@@ -104,11 +129,12 @@ def _without_empty(schema: Any, table: Columnar, nulls: Mapping[str, int]) -> An
 
 
 def _unified(schemas: Sequence[Any], given: Mapping[str, str], *, is_union: bool = False) -> Any:
-    usual = _usual(schema.names for schema in schemas)
-    schemas = [schema for schema in schemas if is_union or set(schema.names) == usual]
+    usual = _usual((schema.names for schema in schemas), given)
+    schemas = [schema for schema in schemas if is_union or set(schema.names) - given.keys() == usual]
     kinds: dict[str, list[Any]] = defaultdict(list)
-    for field in (field for schema in schemas for field in schema):
-        kinds[field.name].append(field.type)
+    for schema in schemas:
+        for name, field in zip(as_spelled_in(kinds, schema.names) if is_union else schema.names, schema, strict=True):
+            kinds[name].append(field.type)
     types = {name: arrow_type(given[name]) if name in given else _widest(kinds[name]) for name in kinds}
     if not schemas or not (pandas := schemas[0].pandas_metadata):
         return pa.schema(types)
@@ -122,9 +148,3 @@ def _widest(kinds: list[Any]) -> Any:
         return one if (common := common_type(one, other)) is None else common
 
     return reduce(widened, kinds, max(kinds, key=kinds.count))
-
-
-def _portable(field: Any) -> Any:
-    """A kept column, with a type that holds the values of other files too."""
-    kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
-    return pa.field(field.name, pa.string() if pa.types.is_null(kind) else kind)

@@ -9,7 +9,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from idunno.base.tasks import Tasks
-from idunno.ipc.control import Inspect, Inspected
+from idunno.ipc.control import Inspect, Inspected, UniteKept
 from idunno.worker.hosting.runner import Runner, RunnerFactory
 
 INSPECT_S: Final = 900.0
@@ -32,7 +32,7 @@ class Inspector:
         async with self.process():
             return
 
-    async def inspect(self, request: Inspect) -> Inspected:
+    async def inspect(self, request: Inspect | UniteKept) -> Inspected:
         """Raises InvalidArgument for a bad file, ModelFailed if the process fails."""
         async with self.process() as runner:
             return await runner.inspect(request, timeout_s=INSPECT_S)

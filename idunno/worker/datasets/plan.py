@@ -6,6 +6,7 @@ import hashlib
 import math
 import zlib
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -20,8 +21,8 @@ from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.ipc.control import Sample, Sampled
+from idunno.jobs.datasets import keys, outcome
 from idunno.jobs.datasets import manifest as manifests
-from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.delta import has_log
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
@@ -33,6 +34,7 @@ from idunno.jobs.store import Entry
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
 from idunno.worker.datasets.delta import delta_inputs, is_published
+from idunno.worker.datasets.kept_columns import with_kept_columns
 from idunno.worker.datasets.output import delta_table_above
 from idunno.worker.datasets.run import Run, WarmUp
 from idunno.worker.datasets.sample import RunSample, sample
@@ -67,6 +69,13 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         )
     source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await _last_manifest(run, output)
     is_visible = spec.format != "delta" or await is_published(run, last, output)
+    is_upgraded = run.runs.coordinator.machine.roster.machine_version >= 8
+    has_parts = any(name != MANIFEST and manifests.is_output_name(name) for name in output)
+    named = keys.named_columns(spec, (run.signature, *source.others))
+    rules = keys.KeyRules(spec, last.options if last and has_parts else {}, named, is_upgraded)
+    inputs = await offload(partial(keys.with_key_types, inputs, rules))
+    if last is not None and last.first_kept is None:
+        last = await offload(partial(keys.with_null_folders_pending, last, rules))
     model = _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
     if inputs.delta is not None:
@@ -81,6 +90,10 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         sampled, cost = await _sample(run, source, inputs, last, run_sample)
         types, note = sampled.types, sampled.note
         is_fixed = False
+    first_kept, is_new = types.kept, True
+    parts_stay = is_fixed or (has_parts and not spec.all and (spec.keep_history or spec.where))
+    if last is not None and last.options == options and parts_stay:
+        types, first_kept, is_new = replace(types, kept=last.types.kept), last.first_kept or last.types.kept, False
     manifest = Manifest(
         input=spec.input.removesuffix("/"),
         job=run.record.job,
@@ -89,6 +102,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         options=options,
         types=types,
         is_fixed=is_fixed,
+        first_kept=first_kept if is_upgraded else None,
         cost=cost,
         removed=last.removed if last else [],
         notes=last.notes if last else {},
@@ -100,7 +114,10 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     _warm_up(run, inputs, planner.expected_splits)
     layouts = await _layouts(run, source, inputs, planner.to_divide)
     plan = await offload(lambda: planner.plan(layouts))
-    note = "; ".join(filter(None, (inputs.note, untouched, note)))
+    if is_upgraded:
+        plan, grown = await with_kept_columns(plan, spec, source, inputs, layouts, _failed(last), is_new=is_new)
+        note = join_notes(note, grown)
+    note = join_notes(inputs.note, untouched, note)
     done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
     staged = await offload(lambda: manifests.staged_files(output.values()))
     is_complete = is_visible and SUCCESS in output and last is not None and not last.plan
@@ -160,13 +177,17 @@ def _warm_up(run: Run, inputs: Inputs, splits: int) -> None:
         run.runs.warm_up(nodes, WarmUp(run.record.job, splits // len(nodes), reads_footers))
 
 
+def _failed(last: Manifest | None) -> set[str]:
+    return {part.inputs[0].name for part in last.parts if part.error} if last else set()
+
+
 async def _sample(
     run: Run, source: Source, inputs: Inputs, last: Manifest | None, run_sample: RunSample
 ) -> tuple[Sampled, RowCost]:
     """Sample the input while workers start. The others do so once some of it was copied."""
     if not inputs.files:
         raise InvalidArgument(f"{inputs.note}, and a first run needs some to find the types of its results")
-    failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
+    inputs = inputs._replace(files=[file for file in inputs.files if folder_of(file.name) not in inputs.misfits])
     files, guess = len(inputs.files), min(GUESSED_WORKERS, len(_workers(run)))
     # Only a large split can complete the check, and too late to spare another model's results.
     may_hurry = not (run.spec.dry_run or run.spec.batch_size) and (last is None or last.model == _model_name(run))
@@ -174,10 +195,10 @@ async def _sample(
 
     async def run_beside_starts(request: Sample) -> Sampled:
         _warm_up(run, inputs, min(files, guess) if inputs.kind in GROUPED else max(files, guess))
-        return await run_sample(request)
+        return await run_sample(replace(request, keys=tuple(next(iter(inputs.partitions.values())))))
 
     _warm_up(run, inputs, 1)
-    return await sample(source, inputs, run.spec, failed, run_beside_starts, hurried_rows)
+    return await sample(source, inputs, run.spec, _failed(last), run_beside_starts, hurried_rows)
 
 
 async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | None:

@@ -165,6 +165,7 @@ class Run:
             self.scratch,
             self.runs.inspectors,
             self._others,
+            tuple(self.spec.schema),
             delta,
             self._check_reference if self.has_media_column else None,
         )

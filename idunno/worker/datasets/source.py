@@ -98,13 +98,24 @@ class Source(NamedTuple):
     scratch: Scratch
     inspectors: Inspectors
     others: Sequence[Signature | None] = ()  # of further models that read the same copy
+    optional: tuple[str, ...] = ()  # as in Piece
     delta: DeltaInput | None = None
     check_reference: Callable[[str], Awaitable[None]] | None = None  # set for a column of media: see `locate`
 
     def piece(self, files: Sequence[Entry], partition: dict[str, Value], span: Span | None = None) -> Piece:
         most = media_of(self.signature).bytes_max if self.kind in GROUPED else None
         sizes = [(file.name, -1 if most and file.size > most else file.size) for file in files]
-        return Piece(self.kind, sizes, span, partition, delta_schema=self.delta.schema if self.delta else b"")
+        inner = table_parts.folder_values(files[0].name)
+        outer = tuple(key for key in table_parts.folder_values(self.folder) if key in partition and key not in inner)
+        return Piece(
+            self.kind,
+            sizes,
+            span,
+            partition,
+            optional=self.optional,
+            outer=outer,
+            delta_schema=self.delta.schema if self.delta else b"",
+        )
 
     async def with_vector(self, piece: Piece) -> Piece:
         """The piece with the deletion vector of its file, which `copy` and all readers need."""
@@ -190,7 +201,12 @@ class Source(NamedTuple):
                 more = (await self._inspect(window, path)).layout
             if more is None or more.text is None or (more.text.end <= text.end and end < file.size):
                 raise InvalidArgument(f"it has a record of more than {WINDOW_BYTES >> 21} MiB after byte {text.end:,}")
-            layout = Layout(layout.rows + more.rows, layout.sizes + more.sizes, replace(text, end=more.text.end))
+            layout = Layout(
+                layout.rows + more.rows,
+                layout.sizes + more.sizes,
+                replace(text, end=more.text.end),
+                layout.kept + more.kept,
+            )
         return layout
 
     async def _first_window(self, file: Entry, piece: Piece, is_sample: bool) -> tuple[Layout, int]:

@@ -59,6 +59,7 @@ from idunno.ipc.control import (
     Survey,
     Surveyed,
     TaskResult,
+    UniteKept,
 )
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
@@ -283,7 +284,9 @@ class ChildRunner:
             self._publish(result.signature)
         return result
 
-    async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected:
+    async def inspect(self, request: Inspect | UniteKept, *, timeout_s: float) -> Inspected:
+        if isinstance(request, UniteKept):
+            return await self._call(request, Inspected, "unite the kept columns", timeout_s)
         return await self._call(await self._shared(request), Inspected, "read a file's layout", timeout_s)
 
     async def open_log(self, request: OpenLog, out_path: str, *, timeout_s: float) -> LogOpened:

@@ -28,6 +28,7 @@ from idunno.ipc.control import (
     Survey,
     Surveyed,
     TaskResult,
+    UniteKept,
 )
 from idunno.models.hosted.devices import Gpu
 from idunno.models.signature import Signature
@@ -109,7 +110,7 @@ class Runner(Protocol):
         """Run the model on rows of the input, and write or return their outputs."""
         ...
 
-    async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected: ...
+    async def inspect(self, request: Inspect | UniteKept, *, timeout_s: float) -> Inspected: ...
 
     async def open_log(self, request: OpenLog, out_path: str, *, timeout_s: float) -> LogOpened: ...
 

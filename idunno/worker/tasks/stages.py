@@ -124,7 +124,7 @@ class Stages:
         types = Types(kept=readers[0].types.kept, outputs="null", readers=tuple(reader.types for reader in readers))
         sampled = replace(await self._sample_outputs(request, types), note=self._note(readers))
         async with self._context.directors.take(self._lease.job) as director:
-            return await director.sample(FixOutputs(sampled, spec), timeout_s=self._context.task_limit_s)
+            return await director.sample(FixOutputs(sampled, spec, request.keys), timeout_s=self._context.task_limit_s)
 
     async def score(self, file: InputFile) -> TaskResult:
         if file.split is None:

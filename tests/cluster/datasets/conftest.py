@@ -22,6 +22,8 @@ MODELS = {
     "codes": "def predict(batch: pd.DataFrame):\n    return batch['x'].cat.codes",
     "inverse": "import os\ndef predict(batch: list[dict]):\n"
     "    return [1 / r['x'] if r['x'] != 13 else os._exit(9) for r in batch]",
+    "cells": "def predict(batch: pd.DataFrame):\n    return list(map(repr, batch.astype(object).values.tolist()))",
+    "named": "import numpy as np\ndef predict(batch):\n    return np.nan_to_num(batch) @ [10, 1]",
     "length": "def predict(batch: list[str]):\n    return [len(text) for text in batch]",
     "grey": "from PIL import Image\ndef predict(batch: list[Image.Image]):\n"
     "    return [one.getpixel((0, 0))[0] for one in batch]",
@@ -48,6 +50,8 @@ class Lake:
 
     def deploy(self, name):
         (self.folder / f"{name}.py").write_text(f"import pandas as pd\n{MODELS[name]}\n")
+        if name == "named":
+            (self.folder / "named.toml").write_text('columns = ["x", "z"]\n')
         self.client.deploy(name, self.folder / f"{name}.py")
 
     def run(self, model="double", *, state="success", source="in/", output="out/", **options):

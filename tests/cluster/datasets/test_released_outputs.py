@@ -1,0 +1,68 @@
+"""Outputs of the previous release are continued, before and after `idunno upgrade`."""
+
+from __future__ import annotations
+
+import json
+
+import pandas as pd
+import pyarrow.parquet as pq
+import pytest
+
+import idunno
+from tests.cluster.datasets.conftest import Lake
+from tests.cluster.harness import TOP
+from tests.cluster.membership.test_releases import PREVIOUS_COMMIT, Mixed, old_release
+
+pytestmark = pytest.mark.cluster
+
+KEYS = "city=Ulm/month=03/on=2026-03-01/vip=false"
+JOBS = [
+    ("parquet", "cells", {"keep_all": True}),
+    ("parquet", "cells", {"keep": ["id"], "schema": {"vip": "bool", "month": "int64"}, "format": "jsonl"}),
+    ("parquet", "named", {"keep_all": True, "format": "csv"}),
+    ("csv", "cells", {"keep_all": True}),
+    ("csv", "named", {"keep": ["id", "city"], "format": "csv"}),
+    ("jsonl", "cells", {"keep_all": True, "format": "jsonl"}),
+    ("jsonl", "named", {"keep_all": True}),
+]
+TABLE = pd.DataFrame({"id": list("abc"), "x": [1, 2, 3], "z": 0.5, "empty": None}, index=[7, 1, 3])
+
+
+def content(path):
+    if path.suffix == ".parquet":
+        table = pq.ParquetFile(path).read()
+        return table.schema, json.dumps(table.to_pylist())
+    return path.read_text()
+
+
+def test_outputs_are_continued_with_the_same_types_unless_they_were_wrong(tmp_path):
+    root = tmp_path.resolve() / "lake"
+    root.mkdir()
+
+    def night(client, number):
+        """Adds the same rows under another name, so all parts of an output must be equal."""
+        for at, (suffix, model, options) in enumerate(JOBS):
+            lake = Lake(client, root / str(at))
+            lake.put(f"year=2026/{KEYS}/{number}.{suffix}", TABLE)
+            report = lake.run(model, **options)
+            assert (report.scored, report.unchanged) == (1, number), JOBS[at]
+            assert content(lake.output / lake.parts()[-1]) == content(lake.output / lake.parts()[0]), JOBS[at]
+
+    with Mixed(1, old_release(tmp_path / "old", PREVIOUS_COMMIT)) as cluster:
+        with idunno.connect(cluster.directory) as client:
+            client.add_location(f"file://{root}/", write=f"file://{root}/")
+            night(client, 0)
+            nulls = Lake(client, root / "nulls")
+            for city in ("NULL", "Ulm"):
+                nulls.put(f"city={city}/vip=false/a.parquet", {"x": [1]})
+            nulls.run("cells")
+        for number, release in enumerate((TOP, cluster.old, TOP), 1):
+            cluster.restart("n1", release)
+            with idunno.connect(cluster.directory) as client:
+                night(client, number)
+        cluster.command("upgrade")
+        with idunno.connect(cluster.directory) as nulls.client:
+            night(nulls.client, 4)
+            assert [nulls.run("cells").scored for _ in range(2)] == [1, 0]
+        assert "NULL" not in nulls.table()["output"][0]
+        assert "--schema vip=bool" in nulls.info.note
