@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
@@ -16,6 +17,10 @@ from idunno.models.signature import SPEECH, Signature
 
 _SYSTEM_NAMES: Final = frozenset({"thumbs.db", "ehthumbs.db", "desktop.ini", "icon\r", "@eadir", "$recycle.bin"})
 """Files and folders that Windows, macOS and network disks add, in lower case."""
+_SERVER_FOLDERS: Final = frozenset(
+    {"~snapshot", "#snapshot", "@recently-snapshot", "#recycle", "@recycle", "lost+found", "system volume information"}
+)
+"""Where file servers keep snapshots and deleted files, if not behind a dot."""
 _SIDECARS: Final = frozenset(
     {"txt", "csv", "tsv", "json", "jsonl", "xml", "html", "htm", "md", "yaml", "yml", "toml", "ini", "log", "db"}
     | {"xmp", "aae", "lnk", "url", "md5", "sha256", "py", "ipynb", "nfo"}
@@ -108,6 +113,20 @@ def choose(names: Sequence[str], media: Media = IMAGES) -> tuple[list[int], str]
 def is_user_file(name: str) -> bool:
     """Whether the user added the file, not their operating system."""
     return wanted(name) and not name.endswith("/") and _SYSTEM_NAMES.isdisjoint(name.lower().split("/"))
+
+
+def is_hidden_folder(name: str) -> bool:
+    return not is_user_file(name) or name.lower() in _SERVER_FOLDERS
+
+
+def is_listed(path: str) -> bool:
+    """Whether listings reach it. They enter no hidden folder but the log of a Hudi table."""
+    return _is_entered(path.rpartition("/")[0])
+
+
+@lru_cache(maxsize=64)  # the files of a folder come in a row
+def _is_entered(folder: str) -> bool:
+    return not any(is_hidden_folder(name) and name != ".hoodie" for name in folder.split("/"))
 
 
 def is_table(name: str) -> bool:

@@ -45,8 +45,8 @@ class Store(Protocol):
     another node may get past, such as a location's folder that is not there."""
 
     async def list(self, folder: str) -> Sequence[Entry]:
-        """All files below it, hidden ones too, sorted by name. Empty if there is no such folder.
-        Raises TooLarge above FILES_MAX."""
+        """All files below it, sorted by name: hidden ones too, but not those in hidden folders
+        (`members.is_listed`). Empty if there is no such folder. Raises TooLarge above FILES_MAX."""
         ...
 
     async def stat(self, folder: str, name: str) -> Entry | None:

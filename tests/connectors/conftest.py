@@ -7,13 +7,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.connectors import seaweed
+from tests.connectors import other_stores, seaweed
+
+S3_SERVERS = {"seaweed": seaweed.Seaweed, "minio": other_stores.Minio, "ceph": other_stores.Ceph}
 
 
 @pytest.fixture(scope="session")
 def s3_server(tmp_path_factory):
     """Shared by all tests of a process, so none may kill it."""
-    with seaweed.Seaweed(tmp_path_factory.mktemp("seaweed")) as server:
+    name = os.environ.get("IDUNNO_TEST_S3", "seaweed")
+    with S3_SERVERS[name](tmp_path_factory.mktemp(name)) as server:
         yield server
 
 

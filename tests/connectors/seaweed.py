@@ -47,9 +47,29 @@ def is_foreign(variable):
     return variable.startswith("AWS_") or variable.lower().endswith("_proxy")
 
 
-class Seaweed(Server):
-    """It has the buckets BUCKET and PUBLIC_BUCKET, which anybody may read. In version 4.18, all
-    writes but the first wait until the server has run for 15 s."""
+class S3Server(Server):
+    """It has the buckets BUCKET and PUBLIC_BUCKET, which anybody may read."""
+
+    @property
+    def endpoint(self):
+        return f"http://127.0.0.1:{self.port}"
+
+    def store(self, bucket=BUCKET, prefix=None):
+        """An independent client."""
+        return S3Store(
+            bucket,
+            prefix=prefix,
+            endpoint=self.endpoint,
+            aws_endpoint_url_s3=self.endpoint,
+            region="us-east-1",
+            access_key_id=KEY,
+            secret_access_key=SECRET,
+            client_options={"allow_http": True},
+        )
+
+
+class Seaweed(S3Server):
+    """In version 4.18, all writes but the first wait until the server has run for 15 s."""
 
     def __init__(self, folder: Path):
         first = free_ports(8)
@@ -65,7 +85,7 @@ class Seaweed(Server):
         ]
         variables = {name: value for name, value in os.environ.items() if not is_foreign(name)}
         super().__init__(command, first + 6, folder / "weed.log", cwd=folder, env=variables)
-        self.endpoint, self.filer_port = f"http://127.0.0.1:{self.port}", first + 4
+        self.filer_port = first + 4
 
     def start(self):
         super().start()
@@ -77,6 +97,13 @@ class Seaweed(Server):
         super().kill()
         for part, port in self._grpc_ports.items():  # no option moves these sockets
             Path(f"/tmp/seaweedfs-{part}-grpc-{port}.sock").unlink(missing_ok=True)
+
+    def reader(self):
+        """The variables of a user who may not write."""
+        return {"AWS_ACCESS_KEY_ID": READER_KEY, "AWS_SECRET_ACCESS_KEY": READER_SECRET}
+
+    def make_folder(self, key):
+        self.filer("POST", f"/buckets/{BUCKET}/{key}/")
 
     def uploads(self):
         """The multipart uploads that are neither completed nor aborted."""
@@ -90,16 +117,3 @@ class Seaweed(Server):
             return json.loads(connection.getresponse().read() or "{}")
         finally:
             connection.close()
-
-    def store(self, bucket=BUCKET, prefix=None):
-        """An independent client."""
-        return S3Store(
-            bucket,
-            prefix=prefix,
-            endpoint=self.endpoint,
-            aws_endpoint_url_s3=self.endpoint,
-            region="us-east-1",
-            access_key_id=KEY,
-            secret_access_key=SECRET,
-            client_options={"allow_http": True},
-        )

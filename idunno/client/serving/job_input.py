@@ -21,6 +21,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.files.local_files import unchanged_check
 from idunno.formats.archive_names import PATHS_IN_COMMENTS, wanted
 from idunno.formats.detection import HEAD_BYTES, KNOWN_SUFFIXES, check_not_orc, kind_of_bytes, kind_of_name
+from idunno.formats.members import is_hidden_folder
 
 STORED: Final = ("sdfs:", "idunno://")
 
@@ -78,7 +79,7 @@ def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
 
 def files_below(folder: Path) -> Iterator[Path]:
     for root, directories, names in os.walk(folder, onerror=_raise):
-        directories[:] = [name for name in directories if not name.startswith(".")]
+        directories[:] = [name for name in directories if not is_hidden_folder(name)]
         yield from filter(Path.is_file, (Path(root, name) for name in names if not name.startswith(".")))
 
 

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import os
 import socket
 import threading
 from contextlib import suppress
@@ -7,8 +8,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from idunno.connectors.s3.client import buckets
+from idunno.connectors.s3.client import backups, buckets, outputs
 from tests.connectors import seaweed
+from tests.connectors.s3.mock_aws import TABLE, MockAws
 
 
 class Line:
@@ -46,6 +48,22 @@ class Line:
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
+
+
+@pytest.fixture
+def aws(monkeypatch, tmp_path):
+    """Every service's endpoint is the mock, and a part has 1,000 bytes."""
+    for name in filter(seaweed.is_foreign, list(os.environ)):
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setattr(buckets, "RETRY_S", 0)
+    monkeypatch.setattr(outputs, "PART_BYTES", 1000)
+    monkeypatch.setattr(backups, "PART_BYTES", 1000)
+    with MockAws() as server:
+        for name, value in seaweed.environment(server.endpoint).items():
+            monkeypatch.setenv(name, value)
+        server.objects["lake/customers/a.csv"] = TABLE
+        yield server
 
 
 @pytest.fixture

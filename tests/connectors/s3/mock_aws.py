@@ -6,13 +6,25 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import random
 import re
 import threading
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from idunno.client.jobs.connectors import Source
+from idunno.connectors.s3.client import open_input
+
+TABLE = b"x\n1\n"
+LARGE = random.Random(0).randbytes(3000)
 NO_CHECKSUM = "Content-MD5 OR x-amz-checksum- HTTP header is required for requests with Object Lock parameters"
+
+
+async def read(url="s3://lake/customers/a.csv"):
+    file, _ = await open_input(Source(url), any_files=False)
+    with file:
+        return file.read()
 
 
 def error(status, code, **fields):
@@ -37,6 +49,7 @@ class MockAws(ThreadingHTTPServer):
         self.wrong_region_status = 301
         self.has_object_lock = False
         self.allowed_prefix = ""  # as in a policy with the condition s3:prefix
+        self.page_keys = 1000
         self.container_token = None
         self.lifetime_s = 3600
         self.issued = 0  # temporary credentials
@@ -120,7 +133,10 @@ class Handler(BaseHTTPRequestHandler):
                 else:
                     fields = xml(Key=prefix + name, Size=len(content), ETag='"1"', LastModified="2026-01-01T00:00:00Z")
                     entries.add(xml(Contents=fields))
-        return 200, xml(ListBucketResult="".join(sorted(entries))), {}
+        start = int(self.query.get("continuation-token", 0))
+        end = start + self.server.page_keys
+        more = xml(IsTruncated="true", NextContinuationToken=end) if end < len(entries) else ""
+        return 200, xml(ListBucketResult="".join(sorted(entries)[start:end]) + more), {}
 
     def read(self, path):
         if (content := self.server.objects.get(path)) is None:
@@ -134,7 +150,7 @@ class Handler(BaseHTTPRequestHandler):
     def write(self, path):
         server, headers = self.server, {"ETag": '"1"'}
         if self.command == "DELETE":
-            del server.uploads[path]
+            del (server.uploads if "uploadId" in self.query else server.objects)[path]
             return 204, "", {}
         if "uploads" in self.query:
             server.uploads[path] = {}

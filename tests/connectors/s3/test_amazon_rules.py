@@ -7,7 +7,6 @@ import hashlib
 import io
 import json
 import os
-import random
 import ssl
 import sys
 from datetime import UTC, datetime, timedelta
@@ -18,35 +17,9 @@ from botocore.utils import ContainerMetadataFetcher
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unavailable
 from idunno.client.jobs.connectors import Source, target_of
-from idunno.connectors.s3.client import backups, buckets, fetch_model, open_input, outputs, temporary_credentials
-from tests.connectors import seaweed
+from idunno.connectors.s3.client import backups, buckets, fetch_model, outputs, temporary_credentials
 from tests.connectors.brokers.support import make_certificate
-from tests.connectors.s3.mock_aws import MockAws
-
-TABLE = b"x\n1\n"
-LARGE = random.Random(0).randbytes(3000)
-
-
-@pytest.fixture
-def aws(monkeypatch, tmp_path):
-    """Every service's endpoint is the mock, and a part has 1,000 bytes."""
-    for name in filter(seaweed.is_foreign, list(os.environ)):
-        monkeypatch.delenv(name)
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(buckets, "RETRY_S", 0)
-    monkeypatch.setattr(outputs, "PART_BYTES", 1000)
-    monkeypatch.setattr(backups, "PART_BYTES", 1000)
-    with MockAws() as server:
-        for name, value in seaweed.environment(server.endpoint).items():
-            monkeypatch.setenv(name, value)
-        server.objects["lake/customers/a.csv"] = TABLE
-        yield server
-
-
-async def read(url="s3://lake/customers/a.csv"):
-    file, _ = await open_input(Source(url), any_files=False)
-    with file:
-        return file.read()
+from tests.connectors.s3.mock_aws import LARGE, TABLE, MockAws, read
 
 
 @pytest.mark.parametrize("has_lock", [False, True])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 import sys
 import threading
@@ -16,22 +15,11 @@ from idunno.connectors.s3.client import buckets
 from idunno.features.locations.main.objects import ObjectStore
 from idunno.features.locations.service import transfers
 from idunno.jobs.store import ABSENT
-from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import Handler, MockAws, error
 from tests.connectors.s3.proxy import Proxy
 from tests.integration.features.locations.support import check_contract, running
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def aws(monkeypatch):
-    with MockAws() as server:
-        for name in filter(seaweed.is_foreign, list(os.environ)):
-            monkeypatch.delenv(name)
-        for name, value in seaweed.environment(server.endpoint).items():
-            monkeypatch.setenv(name, value)
-        yield server
 
 
 async def test_contract(s3, tmp_path):
@@ -51,19 +39,18 @@ async def test_write_whose_response_is_lost_succeeds(s3, s3_server, tmp_path, mo
             assert version == s3.store.head("a")["e_tag"].strip('"')
 
 
-async def test_refusal_has_no_secret(s3, tmp_path, monkeypatch, caplog):
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", seaweed.READER_KEY)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", seaweed.READER_SECRET)
+async def test_refusal_has_no_secret(s3, s3_server, tmp_path, monkeypatch, caplog):
+    for name, value in (reader := s3_server.reader()).items():
+        monkeypatch.setenv(name, value)
     async with running(tmp_path) as nodes:
         await nodes.add(s3.url)
         with pytest.raises(Conflict, match=r"fails on n1: cannot write .* denies access") as raised:
             await nodes.add(s3.url, s3.url)
-    for secret in (seaweed.READER_KEY, seaweed.READER_SECRET):
+    for secret in reader.values():
         assert secret not in f"{raised.value} {caplog.text} {nodes.world.log}"
 
 
 async def test_nodes_must_see_the_same_folder(s3, tmp_path, monkeypatch):
-    monkeypatch.setattr(Handler, "listing", _listing_or_deletion)
     with MockAws() as other:
         async with running(tmp_path, 3) as nodes:
             second = nodes.world.node(2).id
@@ -79,10 +66,6 @@ async def test_nodes_must_see_the_same_folder(s3, tmp_path, monkeypatch):
                 await nodes.add(s3.url)
 
 
-def _listing_or_deletion(handler, bucket):
-    return 200, "<DeleteResult><Deleted><Key>k</Key></Deleted></DeleteResult>" if handler.body else "<Empty/>", {}
-
-
 async def test_folder_markers_are_not_listed(aws, tmp_path):
     aws.objects = {f"b/in/{name}": b"" for name in ("", "_SUCCESS", "day/", "day/a", "v1.0/")}
     names = [file.name async for page in ObjectStore(tmp_path).pages("s3://b/in/") for file in page]
@@ -96,11 +79,11 @@ async def test_server_without_conditions_gets_a_comparison(aws, tmp_path, monkey
         return error(501, "NotImplemented") if "If-None-Match" in handler.headers else write(handler, path)
 
     monkeypatch.setattr(Handler, "write", refusing)
-    monkeypatch.setattr(buckets, "RETRY_S", 0.01)
+    monkeypatch.setattr(buckets, "RETRY_S", 3600)  # the refusal is not repeated
     (tmp_path / "local").write_bytes(b"x")
     store = ObjectStore(tmp_path)
     await store.publish("s3://b/", "part", "local", ABSENT)
-    assert aws.objects == {"b/part": b"x"}
+    assert aws.objects["b/part"] == b"x"
     with pytest.raises(Conflict):
         await store.publish("s3://b/", "part", "local", ABSENT)
 

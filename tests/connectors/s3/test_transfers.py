@@ -157,7 +157,7 @@ async def test_parts_that_could_be_misread_are_refused(s3, objects, message):
 
 async def test_images_become_a_folder_with_the_names_of_their_keys(s3, s3_server):
     fill(s3, {"cats/_DSC1.jpg": "a", "b é%20.png": "b", "labels.csv": "x", ".DS_Store": "x", "_SUCCESS": ""})
-    s3_server.filer("POST", f"/buckets/{seaweed.BUCKET}/{s3.prefix}/empty/")
+    s3_server.make_folder(f"{s3.prefix}/empty")
     with await open_input(Source(s3.url), any_files=False) as folder:
         names = {str(path.relative_to(folder)) for path in Path(folder).rglob("*.*")}
     assert names == {"cats/_DSC1.jpg", "b é%20.png", "labels.csv"}
@@ -248,8 +248,8 @@ async def test_a_target_is_checked_without_changing_anything(s3, s3_server, monk
             await target_of(f"{s3.url}/{key}").check(source=source_of(f"{s3.url}/{source}"))
     with pytest.raises(NotFound, match="no bucket missing"):
         await target_of("s3://missing/out.csv").check()
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", seaweed.READER_KEY)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", seaweed.READER_SECRET)
+    for name, value in s3_server.reader().items():
+        monkeypatch.setenv(name, value)
     with pytest.raises(PermissionDenied, match="cannot write"):
         await target_of(f"{s3.url}/out.csv").check()
 

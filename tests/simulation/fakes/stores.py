@@ -14,6 +14,7 @@ from itertools import count
 
 from idunno.base.disk import Disk
 from idunno.base.errors import NotFound
+from idunno.formats.members import is_listed
 from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, staged_name
 from idunno.jobs.urls import split
 
@@ -64,7 +65,7 @@ class SimExternal:
 
     async def list(self, folder: str) -> Sequence[Entry]:
         await self._travel()
-        return [self._lake.entry(folder, name) for name in self._lake.below(folder)]
+        return [self._lake.entry(folder, name) for name in self._lake.below(folder) if is_listed(name)]
 
     async def stat(self, folder: str, name: str) -> Entry | None:
         await self._travel()

@@ -41,7 +41,8 @@ class Prefix:
 
     async def download(self, key: str, file: IO[bytes]) -> None:
         async def get(store: S3Store, start: int) -> None:
-            file.write(await store.get_range_async(path, start=start, end=min(size, start + PART_BYTES)))
+            response = await store.get_async(path, options={"range": (start, min(size, start + PART_BYTES))})
+            file.write(await response.bytes_async())
 
         path = self._bucket.below(key)
         size = (await self._bucket.request("read", path, lambda store: store.head_async(path)))["size"]

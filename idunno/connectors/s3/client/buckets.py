@@ -1,7 +1,6 @@
-# Opens a bucket, and turns obstore's errors into ours.
+# Opens a bucket, and repeats the requests that another attempt may get through.
 #
-# Rule 1: no message has a credential. A server may repeat them in its response, so only the error
-#         code is taken from that.
+# Rule 1: a response that obstore rejects is fetched again with botocore (lenient.py).
 # Rule 2: a server that is gone or silent gives an error after about RETRY_S + REQUEST_S.
 # Rule 3: a request that is refused for its region, or for lack of a checksum, is repeated as the
 #         server demands, and so are all later ones. Not every server takes checksums.
@@ -9,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
 import re
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import timedelta
 from typing import Any, Final, TypeVar
@@ -17,9 +18,11 @@ from typing import Any, Final, TypeVar
 from obstore import exceptions
 from obstore.store import S3Store
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from idunno.base.errors import Conflict, InvalidArgument
+from idunno.connectors.s3.client.failures import ERRORS, Failure
 from idunno.connectors.s3.client.regions import find_region
-from idunno.connectors.s3.client.settings import ANONYMOUS, Settings, find_settings
+from idunno.connectors.s3.client.settings import Settings, find_settings, with_botocore
+from idunno.formats.members import is_listed
 
 T = TypeVar("T")
 
@@ -32,30 +35,33 @@ READ_S: Final = 900.0
 """For a response that keeps arriving."""
 RETRY_S: Final = 20.0
 """How long a failing request is repeated. It is enough for a server to restart."""
+PAUSE_S: Final = 2.0
+"""The longest between two attempts."""
+ATTEMPTS_MIN: Final = 3
+"""After RequestTimeout, which Amazon sends only when RETRY_S is over."""
 
 _BUCKET: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")
-_CODE: Final = re.compile(r"<Code>(\w{1,64})</Code>")
-_STATUS: Final = re.compile(r"status code: (\d{3})")
-_CAUSE: Final = re.compile(r"(?i)connection (refused|reset)|timed out|dns error|broken pipe")
-_CERTIFICATE_FAULT: Final = re.compile(r"InvalidCertificate\(\s*(?:Other\w*\(\s*)*(\w+)")
-_WRONG_REGION: Final = ("PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraintException")
+_NOT_PLAIN: Final = re.compile(r"/\.{0,2}/|[\x00-\x1f\x7f\ud800-\udfff]")
 _NO_CHECKSUM: Final = ("InvalidRequest", "MissingContentMD5")
 """How Amazon and MinIO refuse a write without a checksum to a bucket with Object Lock."""
-_ERRORS: Final = (exceptions.BaseError, FileNotFoundError)
 
 
 class Bucket:
     def __init__(
         self, name: str, key: str, settings: Settings, *, reads_only: bool, write_s: float | None = None
     ) -> None:
-        """`write_s` replaces REQUEST_S. Raises InvalidArgument."""
+        """`write_s` replaces REQUEST_S, for writes of a single request. Only `request` repeats
+        those, since obstore would also repeat what the server does not implement. Raises
+        InvalidArgument."""
         self.name = name
         self.key = key
         """The URL's path, a key or a prefix, with no slash at either end. It may be empty."""
         self._settings, self._reads_only = settings, reads_only
-        self._write_s = write_s or REQUEST_S
+        self._write_s = write_s
         self._demands: dict[str, str] = {}  # the server's, as obstore's settings
         self._store = self._open_store()
+        self._lenient: Any = None
+        self._opening = asyncio.Lock()
 
     def url(self, key: str | None = None) -> str:
         return f"s3://{self.name}/{self.key if key is None else key}"
@@ -71,37 +77,81 @@ class Bucket:
         Raises NotFound, PermissionDenied, Conflict (a condition failed), InvalidArgument,
         Unavailable.
         """
+        _check_key(key.removesuffix("/"))
+        deadline_s, attempts, is_lenient = time.monotonic() + RETRY_S, 0, False
         while True:
             store = self._store
             try:
-                return await send(store)
-            except _ERRORS as error:
-                await self._adapt(verb, str(error))
-                if self._store is store:  # a concurrent request may have adapted it too
-                    raise self._translated(error, f"cannot {verb} {self.url(key)}") from None
+                return await send(await self._lenient_store() if is_lenient else store)
+            except ERRORS as error:
+                failure = Failure(error)
+            if (provider := self._settings.credentials.provider) is not None and provider.error is not None:
+                raise provider.error
+            await self._adapt(verb, failure)
+            if failure.is_rejected_response and verb in ("read", "list") and not is_lenient:
+                is_lenient = True
+            elif self._store is store:  # a concurrent request may have adapted it too
+                attempts += 1
+                has_time = time.monotonic() < deadline_s or (
+                    failure.code == "RequestTimeout" and attempts < ATTEMPTS_MIN
+                )
+                if not (failure.is_transient and has_time):
+                    raise failure.explained(verb, self.url(key), self._settings, self._demands.get("region"))
+                await asyncio.sleep(random.uniform(0, min(PAUSE_S, 0.1 * 2**attempts)))
 
-    async def pages(self, prefix: str, size: int = 1000) -> AsyncIterator[list[Any]]:
-        """The objects below `prefix`, as obstore describes them. Raises as `request` does."""
+    async def pages(self, prefix: str, size: int = 1000, *, only_plain: bool = False) -> AsyncIterator[list[Any]]:
+        """The objects below `prefix`, as obstore describes them, but none in a hidden folder. A key
+        that is not plain fails only when it is read. Raises as `request` does."""
+        listing: AsyncIterator[list[Any]] | None = None
+        last: str | None = None
 
-        async def begin(store: S3Store) -> tuple[Any, list[Any]]:
-            listing: Any = store.list(prefix or None, chunk_size=size)
-            return listing, await anext(listing, [])
+        async def advance(store: S3Store) -> list[Any]:
+            nonlocal listing
+            current, listing = listing or self._after(last, store.list(prefix or None, chunk_size=size)), None
+            page: list[Any] = await anext(current, [])
+            listing = current  # one that has failed cannot go on
+            return page
 
-        listing, page = await self.request("list", prefix, begin)
-        while page:
-            yield page
-            try:
-                page = await anext(listing, [])
-            except _ERRORS as error:
-                raise self._translated(error, f"cannot list {self.url(prefix)}") from None
+        def is_wanted(key: str, size: int) -> bool:
+            if not _is_plain(key):
+                if only_plain or not size:  # such as a folder's marker
+                    return False
+                if {".", ".."} & set(key.split("/")):  # it would pass for hidden
+                    _check_key(key)
+            return is_listed(key[len(prefix) :])
 
-    async def _adapt(self, verb: str, refusal: str) -> None:
+        while page := await self.request("list", prefix, advance):
+            last = page[-1]["path"]
+            yield [meta for meta in page if is_wanted(meta["path"], meta["size"])]
+
+    async def _after(self, last: str | None, listing: Any) -> AsyncIterator[list[Any]]:
+        """Resumes a listing. An offset would not do, because not every server lists in order."""
+        async for page in listing:
+            if last is None:
+                yield page
+            elif last in (keys := [meta["path"] for meta in page]):
+                rest, last = page[keys.index(last) + 1 :], None
+                if rest:
+                    yield rest
+        if last is not None:
+            raise Conflict(f"{self.url(last)} was deleted while its folder was listed: try again")
+
+    async def _lenient_store(self) -> Any:
+        def create() -> Any:
+            module = with_botocore("lenient", f"an unusual key or header in s3://{self.name}")
+            region = self._demands.get("region", self._settings.region)
+            return module.LenientStore(self.name, self._settings, region, SILENCE_S)
+
+        async with self._opening:
+            self._lenient = self._lenient or await asyncio.to_thread(create)
+        return self._lenient
+
+    async def _adapt(self, verb: str, failure: Failure) -> None:
         """Replace the store if the refusal demands a setting. Each is changed at most once."""
-        code, status = _found(_CODE, refusal), _found(_STATUS, refusal)
-        if verb == "write" and code in _NO_CHECKSUM:
+        if verb == "write" and failure.code in _NO_CHECKSUM:
             self._demand("checksum_algorithm", "sha256")
-        elif _is_wrong_region(refusal) or (status == "400" and not code):  # the response to HEAD has no body
-            region = await asyncio.to_thread(find_region, self.name, self._settings, refusal)
+        elif failure.is_wrong_region or (failure.status == "400" and not failure.code):  # HEAD's response has no body
+            region = await asyncio.to_thread(find_region, self.name, self._settings, failure.text)
             if region is not None and region != self._settings.region:
                 self._demand("region", region)
 
@@ -113,21 +163,22 @@ class Bucket:
     def _open_store(self) -> S3Store:
         settings, provider = self._settings, self._settings.credentials.provider
         config: Any = {"region": settings.region, **settings.credentials.config, **self._demands}
+        config["disable_bulk_delete"] = True  # not every server has it
         if settings.endpoint:
             config |= {"endpoint": settings.endpoint, "aws_endpoint_url_s3": settings.endpoint}
         options: Any = {
             "allow_http": settings.endpoint.startswith("http://"),
             "connect_timeout": timedelta(seconds=CONNECT_S),
-            "timeout": timedelta(seconds=READ_S if self._reads_only else self._write_s),
+            "timeout": timedelta(seconds=READ_S if self._reads_only else self._write_s or REQUEST_S),
         }
         if self._reads_only:
             options["read_timeout"] = timedelta(seconds=SILENCE_S)
         if settings.certificates:
             options["root_certificate"] = settings.certificates
         retries: Any = {
-            "max_retries": 100,
+            "max_retries": 0 if self._write_s else 100,
             "retry_timeout": timedelta(seconds=RETRY_S),
-            "backoff": {"init_backoff": timedelta(seconds=0.1), "max_backoff": timedelta(seconds=2), "base": 2},
+            "backoff": {"init_backoff": timedelta(seconds=0.1), "max_backoff": timedelta(seconds=PAUSE_S), "base": 2},
         }
         try:
             return S3Store(
@@ -138,52 +189,14 @@ class Bucket:
                 f"cannot open s3://{self.name}: an AWS_* variable has an invalid value; check them"
             ) from None
 
-    def _translated(self, error: Exception, what: str) -> IdunnoError:
-        credentials, region = self._settings.credentials, self._demands.get("region", self._settings.region)
-        text, server = str(error), self._settings.endpoint or f"Amazon S3 in {region}"
-        code, status = _found(_CODE, text), _found(_STATUS, text)
-        if credentials.provider is not None and credentials.provider.error is not None:
-            return credentials.provider.error
-        if code == "NoSuchBucket":
-            return NotFound(f"{what}: {server} has no bucket {self.name}; check its name and AWS_ENDPOINT_URL")
-        if isinstance(error, FileNotFoundError):
-            return NotFound(f"{what}: {server} has no such object; check the bucket and the key")
-        if isinstance(error, exceptions.AlreadyExistsError):
-            return Conflict(f"{what}: it exists already; name another key")
-        if isinstance(error, exceptions.PreconditionError):
-            return Conflict(f"{what}: it was replaced meanwhile; try again when nothing writes to it")
-        if isinstance(error, exceptions.InvalidPathError):
-            return InvalidArgument(f"{what}: a key has an empty part, `.`, `..` or a control character; rename it")
-        if _is_wrong_region(text):
-            step = "AWS_REGION and AWS_ENDPOINT_URL" if self._settings.endpoint else "AWS_REGION"
-            if "region" in self._demands:
-                return InvalidArgument(f"{what}: {server} does not serve the bucket's region {region}; check {step}")
-            return InvalidArgument(f"{what}: the bucket is not in {region}; set {step} for its region")
-        if fault := _found(_CERTIFICATE_FAULT, text):
-            return Unavailable(
-                f"{what}: the certificate of {server} is not trusted ({fault}); it must be valid for that host, "
-                "and signed by a CA of the system or in the PEM file that AWS_CA_BUNDLE names"
-            )
-        is_denied = isinstance(error, (exceptions.PermissionDeniedError, exceptions.UnauthenticatedError))
-        if is_denied or status in ("401", "403") or code in ("ExpiredToken", "InvalidToken"):
-            step = "check them and their permissions"
-            if credentials.origin == ANONYMOUS:
-                step = "set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-            reason = f" ({code})" if code else ""
-            return PermissionDenied(f"{what}: {server} denies access with {credentials.origin}{reason}; {step}")
-        if status.startswith(("3", "4")) and status not in ("408", "429"):
-            return InvalidArgument(f"{what}: {server} responds with {code or status}; check the URL and the endpoint")
-        cause = _CAUSE.search(text.replace("TimedOut", "timed out"))
-        reason = code or (f"status {status}" if status else cause[0].lower() if cause else "no valid response")
-        return Unavailable(f"{what}: {server} is not available ({reason}); check the server, and try again")
+
+def _is_plain(key: str) -> bool:
+    return not _NOT_PLAIN.search(f"/{key}/")
 
 
-def _is_wrong_region(refusal: str) -> bool:
-    return "configured region" in refusal or _found(_CODE, refusal) in _WRONG_REGION
-
-
-def _found(pattern: re.Pattern[str], text: str) -> str:
-    return found[1] if (found := pattern.search(text)) else ""
+def _check_key(key: str) -> None:
+    if key and not _is_plain(key):
+        raise InvalidArgument(f"the key {key!r} has an empty part, `.`, `..` or a control character: use another name")
 
 
 def split_url(url: str) -> tuple[str, str]:
@@ -195,8 +208,7 @@ def split_url(url: str) -> tuple[str, str]:
             "an S3 URL is s3://BUCKET/KEY: give credentials in AWS_* variables or ~/.aws, and a server in AWS_ENDPOINT_URL"
         )
     key = key.removesuffix("/")
-    if key and (not key.isprintable() or {"", ".", ".."} & set(key.split("/"))):
-        raise InvalidArgument(f"the key {key!r} has an empty part, `.`, `..` or a control character: name another")
+    _check_key(key)
     return name, key
 
 

@@ -56,6 +56,8 @@ class Settings:
     certificates: str = field(repr=False)
     """The CAs that are trusted besides the system's, as PEM."""
     credentials: Credentials
+    ca_file: str | None
+    """For botocore, which takes one file: that of `certificates`, or else the system's."""
 
 
 def find_settings(environment: Mapping[str, str]) -> Settings:
@@ -72,7 +74,8 @@ def find_settings(environment: Mapping[str, str]) -> Settings:
     region = given.get("AWS_REGION") or given.get("AWS_DEFAULT_REGION") or profile.get("region") or "us-east-1"
     bundle = given.get("AWS_CA_BUNDLE") or profile.get("ca_bundle")
     certificates = _certificates(bundle) if bundle and not endpoint.startswith("http://") else ""
-    return Settings(endpoint, region, certificates, _credentials(given, name, profile, region))
+    ca_file = str(Path(bundle).expanduser()) if bundle and certificates else ssl.get_default_verify_paths().cafile
+    return Settings(endpoint, region, certificates, _credentials(given, name, profile, region), ca_file)
 
 
 def _credentials(given: Mapping[str, str], name: str, profile: Mapping[str, str], region: str) -> Credentials:
@@ -88,7 +91,9 @@ def _credentials(given: Mapping[str, str], name: str, profile: Mapping[str, str]
         raise InvalidArgument(f"{origin} uses `aws login` or an MFA code, which need AWS's own tools: {_EXPORT}")
     # Before the keys: beside a role, they are those of another identity.
     if any(key in profile for key in _TEMPORARY):
-        return Credentials(origin, provider=_botocore(origin).of_profile(name, region, origin))
+        return Credentials(
+            origin, provider=with_botocore("temporary_credentials", origin).of_profile(name, region, origin)
+        )
     if keys := _keys(profile, origin):
         return Credentials(f"the credentials of {origin}", keys)
     origin = "the container's role"
@@ -98,18 +103,18 @@ def _credentials(given: Mapping[str, str], name: str, profile: Mapping[str, str]
         if "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE" in given:
             return Credentials(origin)
         # Without that file, obstore would take the instance's role.
-        return Credentials(origin, provider=_botocore(origin).of_container(given, origin))
+        return Credentials(origin, provider=with_botocore("temporary_credentials", origin).of_container(given, origin))
     service = given.get("AWS_EC2_METADATA_SERVICE_ENDPOINT") or given.get("AWS_METADATA_ENDPOINT") or METADATA_ENDPOINT
     if not _is_set(given, "AWS_EC2_METADATA_DISABLED") and _has_role(service):
         return Credentials("the instance's role", {"metadata_endpoint": service.rstrip("/")})
     return anonymous
 
 
-def _botocore(origin: str) -> ModuleType:
-    """An upgrade that did not name the extra has not installed it."""
+def with_botocore(module: str, purpose: str) -> ModuleType:
+    """A module that imports botocore, which is missing after an upgrade without the extra."""
     if importlib.util.find_spec("botocore") is None:
-        raise InvalidArgument(f"{origin} needs botocore: pip install 'idunno[s3]'")
-    return importlib.import_module("idunno.connectors.s3.client.temporary_credentials")
+        raise InvalidArgument(f"{purpose} needs botocore: pip install 'idunno[s3]'")
+    return importlib.import_module(f"idunno.connectors.s3.client.{module}")
 
 
 def _certificates(bundle: str) -> str:

@@ -63,6 +63,10 @@ class TemporaryCredentials:
             "expires_at": datetime.now(UTC) + timedelta(seconds=REUSE_S),
         }
 
+    def load_credentials(self) -> Any:
+        """Makes it a credential provider for botocore too."""
+        return self._credentials
+
     def _fetch(self, fetched: Future[Any]) -> None:
         try:
             self._credentials = self._credentials or self._load()

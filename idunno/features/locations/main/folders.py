@@ -140,7 +140,11 @@ class SharedFolder:
                     check_replaces(url, replaces, _present(directory, url))
                     os.rename(staged, basename(url), src_dir_fd=directory, dst_dir_fd=directory)
                 sync(directory)
-                return entry_of(staged, status).version
+                # SMB shows the staged file with a time that only this client knows.
+                with closing_descriptor(os.open(basename(url), PLAIN, dir_fd=directory)) as file:
+                    published = os.fstat(file)
+                is_own = published.st_ino == status.st_ino  # else another writer has followed
+                return entry_of(staged, published if is_own else status).version
         raise NotFound(f"the staged file of {url} was deleted: run the job again")
 
     def _delete(self, parent: str, files: Sequence[Entry]) -> None:

@@ -11,7 +11,7 @@ import mmap
 import os
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Final
@@ -23,6 +23,7 @@ from idunno.base import descriptors
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, Unavailable
 from idunno.base.tasks import begin, for_each, in_thread
 from idunno.connectors.s3.client.buckets import READ_S, REQUEST_S, Bucket
+from idunno.connectors.s3.client.failures import Failure
 from idunno.connectors.s3.client.settings import Settings, find_settings
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
 from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, local_file
@@ -35,8 +36,6 @@ AT_ONCE: Final = 32
 READS_MAX: Final = 64
 WRITES_MAX: Final = 8
 """Of all operations together. They bound memory and connections."""
-DELETE_BATCH: Final = 128
-"""Small, because a file may be replaced between its comparison and the deletion."""
 SETTINGS_S: Final = 300.0
 """Then credentials are looked up again: those in a file may have been rotated."""
 RELEASE_S: Final = 0.02
@@ -52,12 +51,12 @@ class ObjectStore:
         self._buckets: dict[tuple[str, float], Bucket] = {}
         self._opening = asyncio.Lock()
         self._reads, self._writes = asyncio.Semaphore(READS_MAX), asyncio.Semaphore(WRITES_MAX)
-        self._has_conditions = True
+        self._has_conditions = self._quotes_tags = True
 
-    async def pages(self, folder: str) -> AsyncGenerator[list[Entry], None]:
+    async def pages(self, folder: str, *, only_plain: bool = False) -> AsyncGenerator[list[Entry], None]:
         bucket, prefix = await self._open(folder)
         try:
-            async for page in bucket.pages(prefix, PAGE_FILES):
+            async for page in bucket.pages(prefix, PAGE_FILES, only_plain=only_plain):
                 files = [_entry(meta["path"][len(prefix) :], meta) for meta in page if meta["path"].startswith(prefix)]
                 yield await self._without_markers(folder, files)
         except NotFound as error:  # the bucket
@@ -65,7 +64,7 @@ class ObjectStore:
 
     async def sample(self, root: str) -> list[Entry]:
         self._settings = None  # the admin may just have corrected them
-        async with aclosing(self.pages(root)) as pages:
+        async with aclosing(self.pages(root, only_plain=True)) as pages:
             async for page in pages:
                 return page[:SAMPLE_FILES]
         return []
@@ -98,28 +97,35 @@ class ObjectStore:
     async def publish(self, folder: str, name: str, staged: str, replaces: str) -> str:
         async with self._writes, _content(self._node_directory / staged) as content:
             bucket, key = await self._open(folder + name, body_bytes=max(1, len(content)))
+            check_replaces(folder + name, replaces, await self.stat(folder, name))
 
-            async def put(store: S3Store) -> str:
-                check_replaces(folder + name, replaces, await self.stat(folder, name))
-                condition: Any = "create" if replaces == ABSENT else {"e_tag": f'"{replaces}"'}
+            async def put(store: S3Store, is_quoted: bool) -> str:
+                condition: Any = (
+                    "create" if replaces == ABSENT else {"e_tag": f'"{replaces}"' if is_quoted else replaces}
+                )
                 mode = condition if self._has_conditions else None
                 try:
                     # obstore copies a buffer, but not the items of an iterator.
                     return _version(await store.put_async(key, iter([content]), mode=mode, use_multipart=False))
-                except (exceptions.PreconditionError, exceptions.AlreadyExistsError):
-                    # If a response is lost, obstore's retry meets its own write. An empty file,
+                except (exceptions.PreconditionError, exceptions.AlreadyExistsError) as error:
+                    present = await self.stat(folder, name)
+                    if is_quoted and Failure(error).status == "412" and present and present.version == replaces:
+                        written = await put(store, False)  # Ceph matches an ETag only without its quotes
+                        self._quotes_tags = False
+                        return written
+                    # If a response is lost, the next attempt meets its own write. An empty file,
                     # such as _SUCCESS, does not show whose it is.
                     if content and (version := await _version_if_equal(store, key, content)):
                         return version
                     raise
                 except exceptions.BaseError as error:
-                    if mode is None or "<Code>NotImplemented</Code>" not in str(error):
+                    if mode is None or not Failure(error).is_not_implemented:
                         raise
                 self._has_conditions = False
-                return await put(store)
+                return await put(store, is_quoted)
 
             try:
-                return await bucket.request("write", key, put)
+                return await bucket.request("write", key, lambda store: put(store, self._quotes_tags))
             except Conflict:
                 raise written_meanwhile(folder + name) from None
             except NotFound as error:  # the bucket
@@ -129,14 +135,14 @@ class ObjectStore:
         return
 
     async def delete(self, folder: str, files: Sequence[Entry]) -> None:
-        for at in range(0, len(files), DELETE_BATCH):
-            await self._delete(folder, files[at : at + DELETE_BATCH])
+        await for_each(files, lambda file: self._delete(folder, file), AT_ONCE)
 
-    async def _delete(self, folder: str, files: Sequence[Entry]) -> None:
-        bucket, prefix = await self._open(folder)
-        versions = await self._versions(folder, files)
-        if keys := [prefix + file.name for file in files if versions.get(file.name) == file.version]:
-            await bucket.request("delete", keys[0], lambda store: store.delete_async(keys))
+    async def _delete(self, folder: str, file: Entry) -> None:
+        bucket, key = await self._open(folder + file.name)
+        if (present := await self.stat(folder, file.name)) is not None and present.version == file.version:
+            with suppress(NotFound):  # another task was faster
+                async with self._reads:
+                    await bucket.request("delete", key, lambda store: store.delete_async(key))
 
     async def _fetch(self, folder: str, copy: Copy, target: int) -> None:
         file = copy.file
@@ -169,19 +175,14 @@ class ObjectStore:
             for file, following in zip_longest(files, files[1:])
             if not file.size and not (following and following.name.startswith(f"{file.name}/"))
         ]
-        real = await self._versions(folder, doubtful)
-        return [file for file in files if file.size or file.name in real]
-
-    async def _versions(self, folder: str, files: Sequence[Entry]) -> dict[str, str]:
-        """Of those that exist, by name."""
-        versions = {}
+        real = set()
 
         async def look(file: Entry) -> None:
-            if (present := await self.stat(folder, file.name)) is not None:
-                versions[file.name] = present.version
+            if await self.stat(folder, file.name) is not None:
+                real.add(file.name)
 
-        await for_each(files, look, AT_ONCE)
-        return versions
+        await for_each(doubtful, look, AT_ONCE)
+        return [file for file in files if file.size or file.name in real]
 
     async def _open(self, url: str, *, body_bytes: int = 0) -> tuple[Bucket, str]:
         """The bucket, with timeouts that suit a request of this size, and the key."""

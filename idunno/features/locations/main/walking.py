@@ -7,6 +7,7 @@ known by its keys, so also that of another node or cluster, or one behind a bind
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import stat
@@ -18,12 +19,17 @@ from idunno.base.descriptors import closing_descriptor
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unavailable
 from idunno.base.tasks import stop_if_cancelled
 from idunno.features.locations.main.copying import os_error
+from idunno.formats.members import is_listed
 from idunno.jobs.store import SPECIAL, Entry, check_count
 from idunno.jobs.urls import FILE, contains
 
 NODE_KEYS: Final = ("cluster.key", "node.key")
 DEPTH_MAX: Final = 100
 _DIRECTORY: Final = os.O_DIRECTORY | os.O_NOFOLLOW
+_STATX: Final = getattr(ctypes.CDLL(None), "statx", None)
+_STATX_BYTES: Final = 256
+_FORCE_SYNC_NO_FOLLOW: Final = 0x2000 | 0x100
+_SIZE_AND_MTIME: Final = 0x200 | 0x40
 
 
 @contextmanager
@@ -97,8 +103,12 @@ def entry_of(name: str, status: os.stat_result) -> Entry:
     return Entry(name, status.st_size, f"{status.st_size}-{status.st_mtime_ns}")
 
 
-def entry_at(directory: int, name: str) -> Entry | None:
-    """The entry of the last segment of `name`. None: there is nothing, or a folder."""
+def entry_at(directory: int, name: str, *, refresh: bool = False) -> Entry | None:
+    """The entry of the last segment of `name`. None: there is nothing, or a folder. Without
+    `refresh`, NFS may report the size and time of a minute ago."""
+    if refresh and _STATX is not None:  # it fills the kernel's cache, and lstat reports any error
+        result = ctypes.create_string_buffer(_STATX_BYTES)
+        _STATX(directory, os.fsencode(os.path.basename(name)), _FORCE_SYNC_NO_FOLLOW, _SIZE_AND_MTIME, result)
     try:
         status = os.lstat(os.path.basename(name), dir_fd=directory)
     except FileNotFoundError:
@@ -107,19 +117,20 @@ def entry_at(directory: int, name: str) -> Entry | None:
 
 
 def walk(root: str, folder: str, *, skips_denied: bool = False) -> Generator[Entry, None, None]:
-    """The files below `folder`, sorted by name."""
+    """The files below `folder`, sorted by name. Hidden folders are not entered."""
 
     def below(directory: int, prefix: str) -> Iterator[Entry]:
         if prefix.count("/") > DEPTH_MAX:
             raise InvalidArgument(f"{folder} has more than {DEPTH_MAX} levels of folders: name one of them")
-        for name in _names(directory, folder):
+        may_be_remote = os.major(os.fstat(directory).st_dev) == 0  # it is on no block device
+        for name in filter(is_listed, _names(directory, folder)):
             stop_if_cancelled()
             path = prefix + name
             if (shown := os.fsencode(path).decode(errors="backslashreplace")) != path:
                 yield Entry(shown.removesuffix("/"), 0, SPECIAL)  # no URL can name it
             elif name.endswith("/"):
                 yield from in_child(directory, name[:-1], path)
-            elif (entry := entry_at(directory, path)) is not None:
+            elif (entry := entry_at(directory, path, refresh=may_be_remote)) is not None:
                 yield entry
 
     def in_child(directory: int, name: str, path: str) -> Iterator[Entry]:

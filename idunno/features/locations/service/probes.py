@@ -2,8 +2,8 @@
 
 The node that is asked writes a marker into each writable folder, and picks a few existing files.
 Every node must see these with the same versions, and write a marker of its own. So a read-only
-location is only compared, and a copy with equal versions passes. Markers are named as staged files
-are, so that no run takes one for a foreign file.
+location is only compared, and a copy with equal versions passes. A marker goes through all that a
+run does with a part. It is alone in a hidden folder, which is quick to list and which runs ignore.
 """
 
 from __future__ import annotations
@@ -15,16 +15,18 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.base.ids import NodeId
+from idunno.base.tasks import for_each
 from idunno.features.locations.api import Location, LocationCheck
-from idunno.jobs.store import ABSENT, Entry, External, Store, staged_name
+from idunno.jobs.store import ABSENT, Copy, Entry, External, Store, staged_name
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
 
 STEP_S: Final = 25.0
 """S3's own error comes after 20 s. Two steps fit into CHECK_S."""
 CLEAN_UP_S: Final = 5.0
+FOLDERS_AT_ONCE: Final = 8
 
 
 class Probe(msgspec.Struct, frozen=True):
@@ -97,26 +99,71 @@ class Probes:
             return Probed(await self._unseen(location.url, call.request.files))
 
     async def _try(self, location: Location, markers: AsyncExitStack) -> list[Entry]:
-        """List and write. Returns the files that other nodes must see until `markers` is closed."""
+        """List, read and write. Returns what other nodes must see until `markers` is closed."""
         store, files = self._external.at(location.url), list(await self._external.sample(location.url))
-        for folder in location.write:
-            marker = await self._write_marker(store, folder)
-            markers.push_async_callback(_delete_marker, store, folder, marker)
+        await self._try_reading(store, location.url, files)
+
+        async def try_folder(folder: str) -> None:
+            marker = await self._try_writing(store, folder, markers)
             files.append(Entry(folder.removeprefix(location.url) + marker.name, marker.size, marker.version))
+
+        await for_each(location.write, try_folder, FOLDERS_AT_ONCE)
         return files
 
-    async def _write_marker(self, store: Store, folder: str) -> Entry:
-        name = staged_name(self._node.rng.getrandbits(64))
-        path = f"tmp/{name}"
-        await self._node.disk.make_directory("tmp")
-        await self._node.disk.replace(path, name.encode())
-        try:
+    async def _try_reading(self, store: Store, folder: str, files: list[Entry]) -> None:
+        """One readable file is enough: the others may be no run's input."""
+        denial = None
+        for file in (file for file in files if file.size):
+            try:
+                await self._last_byte(store, folder, file)
+                return
+            except PermissionDenied as error:
+                denial = error
+            except (Conflict, NotFound, InvalidArgument):  # it has just changed, or is archived
+                continue
+        if denial is not None:
+            raise denial
+
+    async def _try_writing(self, store: Store, folder: str, markers: AsyncExitStack) -> Entry:
+        hidden = staged_name(self._node.rng.getrandbits(64))
+        name, version = f"{hidden}/.marker", ABSENT
+        for content in (b"created", b"replacement"):
+            is_new, version = version == ABSENT, await self._write(store, folder, name, content, version)
+            if is_new:
+                markers.push_async_callback(_delete_marker, store, folder, name)
+            marker = Entry(name, len(content), version)
+            seen = [*await store.list(f"{folder}{hidden}/"), await store.stat(folder, name)]
+            versions = [file.version for file in seen if file is not None and file.name.endswith(".marker")]
+            if versions != [version] * 2 or await self._last_byte(store, folder, marker) != content[-1:]:
+                raise Unavailable(
+                    f"a file in {folder} is not listed and read as it was written (version {version}, then "
+                    f"{' and '.join(versions) or 'none'}): turn off the caches of its mount or proxy"
+                )
+        return marker
+
+    async def _write(self, store: Store, folder: str, name: str, content: bytes, replaces: str) -> str:
+        async with self._local_file(content) as path:
             staged = await store.stage(folder, name, path)
             try:
-                return Entry(name, len(name), await store.publish(folder, name, staged, ABSENT))
-            except IdunnoError:
+                return await store.publish(folder, name, staged, replaces)
+            except IdunnoError as error:
                 await store.discard(folder, name, staged)
+                if isinstance(error, Conflict):  # nobody else writes this file
+                    raise Unavailable(f"{folder} refuses a valid conditional write: upgrade its server") from None
                 raise
+
+    async def _last_byte(self, store: Store, folder: str, file: Entry) -> bytes:
+        async with self._local_file(b"") as path:
+            await store.fetch(folder, [Copy(file, file.size - 1, file.size, 0)], path)
+            return bytes(await self._node.disk.read_all(path, bytes_max=1))
+
+    @asynccontextmanager
+    async def _local_file(self, content: bytes) -> AsyncIterator[str]:
+        path = f"tmp/{staged_name(self._node.rng.getrandbits(64))}"
+        await self._node.disk.make_directory("tmp")
+        await self._node.disk.replace(path, content)
+        try:
+            yield path
         finally:
             await self._node.disk.remove(path)
 
@@ -125,9 +172,10 @@ class Probes:
         return [file for file in files if await store.stat(url, file.name) != file]
 
 
-async def _delete_marker(store: Store, folder: str, marker: Entry) -> None:
+async def _delete_marker(store: Store, folder: str, name: str) -> None:
     async with _step(folder, CLEAN_UP_S):
-        await store.delete(folder, [marker])
+        if (marker := await store.stat(folder, name)) is not None:
+            await store.delete(folder, [marker])
 
 
 @asynccontextmanager

@@ -21,6 +21,7 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.features.locations.core.messages import PAGE_FILES
+from idunno.formats.members import is_listed
 from idunno.jobs.store import Copy, Entry, check_count, check_read, check_replaces, written_meanwhile
 from idunno.jobs.urls import SDFS
 from idunno.sdfs.client.file_calls import REQUEST_S
@@ -43,7 +44,8 @@ class SdfsStore:
         while True:
             namespace = self._cluster.machine.namespace  # a snapshot may have replaced it
             names, has_more = namespace.names(prefix, after, PAGE_FILES)
-            entries += [_entry(name.removeprefix(prefix), namespace.latest(name)) for name in names]
+            listed = (name for name in names if is_listed(name.removeprefix(prefix)))
+            entries += [_entry(name.removeprefix(prefix), namespace.latest(name)) for name in listed]
             check_count(folder, len(entries))
             if not has_more:
                 return entries

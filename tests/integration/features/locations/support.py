@@ -86,7 +86,7 @@ async def running(folder, size=1, version=7):
 async def check_contract(nodes, root):
     """`root` is a folder that alice may write."""
     assert await nodes.store.stat(*split(root)) is None
-    for check in (_listing, _ranges, _versions, _names):
+    for check in (_listing, _hidden_folders, _ranges, _versions, _names):
         await check(nodes, nodes.store, f"{root}{check.__name__}/")
 
 
@@ -106,6 +106,14 @@ async def _listing(nodes, store, folder):
     await store.discard(folder, "new", staged)
     await store.delete(folder, files)
     assert await store.list(folder) == []
+
+
+async def _hidden_folders(nodes, store, folder):
+    logs = [".hoodie/a", "_committed_1", "_delta_log/0.json", "_temporary/0/a"]
+    for name in (*logs, ".snapshot/hourly.0/_delta_log/0.json", "day=1/.zfs/a", "#recycle/a", "~snapshot/a"):
+        await nodes.write(folder, name, b"x")
+    assert [file.name for file in await store.list(folder)] == logs
+    assert [file.name for file in await store.list(f"{folder}.snapshot/hourly.0/")] == ["_delta_log/0.json"]
 
 
 async def _ranges(nodes, store, folder):

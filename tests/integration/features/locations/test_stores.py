@@ -56,6 +56,22 @@ async def test_contract_of_a_folder(tmp_path, lake, url):
             await nodes.store.publish(url, "late", "a.csv", ABSENT)
 
 
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_version_is_that_of_the_published_file_but_not_of_a_successor(
+    tmp_path, lake, url, monkeypatch, is_replaced
+):
+    def after_the_rename(directory):
+        os.utime(lake / "part", (1, 1))  # the time that an SMB server has
+        if is_replaced:
+            (lake / "a.csv").rename(lake / "part")
+
+    (tmp_path / "local").write_text("x")
+    store = folders.SharedFolder(url, tmp_path)
+    monkeypatch.setattr(folders, "sync", after_the_rename)
+    version = await store.publish(url, "part", await store.stage(url, "part", "local"), ABSENT)
+    assert (version != (await store.stat(url, "part")).version) == is_replaced
+
+
 async def test_outputs_in_sdfs_belong_to_the_owner(tmp_path):
     async with running(tmp_path) as nodes:
         file = await nodes.write("sdfs:out/", "part", b"x", user="bob")
