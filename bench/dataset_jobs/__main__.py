@@ -16,7 +16,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from bench.dataset_jobs import contests, inputs, network, scaling, workloads
+from bench.dataset_jobs import contests, inputs, network, packed, scaling, workloads
 
 
 def main() -> None:
@@ -24,7 +24,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True, metavar="FOLDER")
     commands = parser.add_subparsers(required=True)
     for function in (
-        *(inputs.prepare, scaling.scale, scaling.cold, contests.tables, contests.images),
+        *(inputs.prepare, scaling.scale, scaling.cold, contests.tables, contests.images, packed.packed),
         *(workloads.large, workloads.changed, workloads.fair),
     ):
         text = function.__doc__

@@ -9,7 +9,9 @@ start-up, which is the imports, the engine's start and the load of the model.
 from __future__ import annotations
 
 import functools
+import io
 import os
+import re
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -132,6 +134,29 @@ def with_daft(model: Path, source: Path, target: Path):
     scored.write_parquet(str(target))
 
 
+def with_daft_native(model: Path, source: Path, target: Path, *, uses_pillow: bool = False):
+    """For packed.py: images in Parquet, which Daft itself decodes and resizes."""
+    import daft
+    import pyarrow as pa
+    from PIL import Image
+
+    def small(content: bytes):
+        return Image.open(io.BytesIO(content)).resize((32, 32), Image.Resampling.BILINEAR)
+
+    @daft.func.batch(return_dtype=daft.DataType.list(daft.DataType.float32()), batch_size=100, use_process=False)
+    def predict(cells):
+        batch = np.stack([small(cell) if uses_pillow else cell for cell in cells.to_pylist()])
+        return pa.array(list(load(model).run(None, {"x": batch.transpose(0, 3, 1, 2) / np.float32(255)})[0]))
+
+    load(model)
+    yield
+    images = daft.col("image")["bytes"]
+    images = images if uses_pillow else images.decode_image(mode="RGB").resize(32, 32)
+    daft.read_parquet(str(source)).into_batches(100).select("id", predict(images).alias("y")).write_parquet(str(target))
+
+
+with_daft_pillow = functools.partial(with_daft_native, uses_pillow=True)
+
 if __name__ == "__main__":
     from bench.dataset_jobs import peers  # by its name, so that Ray's workers import it and keep their models
 
@@ -140,3 +165,4 @@ if __name__ == "__main__":
     began_s = time.perf_counter()
     next(steps, None)
     print(f"seconds={time.perf_counter() - began_s}")
+    print("peak_kB=" + re.search(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[1])
