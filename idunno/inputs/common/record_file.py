@@ -119,6 +119,12 @@ class RecordFile(Reader):
         self._window = start, data
         return data if to_line_end else data[: end - start]
 
+    def _blocks(self, offset: int) -> Iterator[bytes]:
+        """The rest of the file, in blocks of whole lines."""
+        while block := self._block(offset, offset + PART_BYTES, to_line_end=True):
+            offset += len(block)
+            yield block
+
     def _lines(self, offset: int) -> Iterator[bytes]:
         """The lines from offset `offset` on. `self._offset` is where the next one begins."""
         self._offset, (at, data) = offset, self._window

@@ -61,9 +61,10 @@ class Delimited(RecordFile):
         detection = detect_dialect(sample, want, at_eof=at_eof)
         self._escapes = LateEscapes.of(detection.dialect, sample)
         self._dialect, self._layout = detection.dialect, detection.layout
-        self.note, self.header = detection.layout.note, detection.layout.header
+        self.note = detection.layout.note
         self._text_columns = [index for i, index in enumerate(self._layout.indices) if want.is_text(i)]
         width = self._layout.width
+        self.has_header = bool(self._layout.header) if width > 1 else None
         above, body = detection.records[: self._layout.first], detection.records[self._layout.first :]
         has_strings = self._text_columns or want.is_untyped
         self._headers = [record for record in above if len(record) == width > 1] if has_strings else []

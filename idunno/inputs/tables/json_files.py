@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import read_all
-from idunno.inputs.common.record_file import PART_BYTES, RecordFile
+from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, NoRows, RowList
 from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.objects import LATE_FIELDS_MAX, Objects, rows
@@ -61,8 +61,7 @@ class JsonLines(RecordFile):
         """The field names in the rest of the file. Only a block with a new one is decoded."""
         names: dict[str, None] = {}
         check = _decoder_of(names)
-        while block := self._block(offset, offset + PART_BYTES, to_line_end=True):
-            offset += len(block)
+        for block in self._blocks(offset):
             try:
                 check.decode_lines(block)
             except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

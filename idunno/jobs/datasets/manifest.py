@@ -74,7 +74,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def options_hash(self) -> str:
-        types = replace(self.types, kept=self.first_kept or self.types.kept)
+        types = replace(self.types, kept=self.first_kept or self.types.kept, has_header=None)
         return hashlib.sha256(msgspec.json.encode((self.options, types), order="sorted")).hexdigest()[:16]
 
 

@@ -85,6 +85,7 @@ class Types(msgspec.Struct, frozen=True, omit_defaults=True):
     outputs: Any = None  # a form (formats/outputs.py)
     verdict: Verdict | None = None
     readers: tuple[Types, ...] = ()  # of each model of an application that reads the input
+    has_header: bool | None = None  # a sampled CSV file has one; None: 0.4.0 has sampled. It changes no part
 
 
 class Scoring(msgspec.Struct, frozen=True):

@@ -84,6 +84,9 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
     if not reader.count():
         _check_header(reader.lone_header, types, signature)
         return
+    if {reader.has_header, types.has_header} == {True, False}:
+        own, others = ("a", "none") if reader.has_header else ("no", "one")
+        raise InvalidArgument(f"it has {own} header, but other files have {others}: give their columns with --names")
     reader.order_as(types.positional)
     stored = schema_of(types.stored)
     hold_parquet(reader, stored, given)

@@ -182,6 +182,16 @@ class SplitReader(Layer):
             return tuple(base.used)
         return ()
 
+    @property
+    def has_header(self) -> bool | None:
+        """None unless it is delimited text with several columns."""
+        return base.has_header if isinstance(base := base_of(self), Delimited) else None
+
+    @property
+    def absent(self) -> tuple[str, ...]:
+        """The needed fields that no row of a JSON file has."""
+        return base.absent if isinstance(base := base_of(self), JsonLines | JsonDocument) else ()
+
     def order_as(self, names: tuple[str, ...]) -> None:
         """Raises InvalidArgument unless they are the `positional` ones."""
         check_columns(self.positional, names)

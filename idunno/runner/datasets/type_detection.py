@@ -23,6 +23,7 @@ from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.schemas import Evidence
 from idunno.jobs.datasets.keys import schema_type
 from idunno.jobs.datasets.pieces import Types
+from idunno.models.columns import listed
 from idunno.models.signature import Column
 from idunno.runner.datasets.input_types import arrow_type, as_given, has_optional_columns, hold_parquet
 from idunno.runner.datasets.kept_columns import as_spelled_in, portable
@@ -34,6 +35,7 @@ CATEGORIES_MAX: Final = 1_000
 
 def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple[Types, list[str]]:
     """The types, and notes for the user. `given`: by `--schema`."""
+    _check_fields(readers, given)
     footers = {base: base.null_counts() for reader in readers if isinstance(base := base_of(reader), Columnar)}
     stored = _unified([_without_empty(footer.schemas()[0], footer, nulls) for footer, nulls in footers.items()], given)
     kept = [footer.schemas()[1] for footer in footers]
@@ -55,6 +57,7 @@ def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple
         positional=Counter(reader.positional for reader in readers).most_common(1)[0][0],
         stored=stored.serialize().to_pybytes(),
         frame=tuple(frame),
+        has_header=any(reader.has_header for reader in readers),
         kept=pa.schema(map(portable, kept_schema)).serialize().to_pybytes(),
     )
     return types, list(frame.values())
@@ -70,6 +73,16 @@ def _added_keys(reader: SplitReader) -> dict[str, Value]:
     row = next(iter(cast(Iterable[object], base.read(0, 1, Budget()).rows)))
     cells = row if isinstance(row, dict) else {}
     return {key: value for key, value in reader.piece.partition.items() if cells.get(key) == str(value)}
+
+
+def _check_fields(readers: Sequence[SplitReader], given: Collection[str]) -> None:
+    """Raises InvalidArgument for a field that no sampled JSON file has, which may be misspelt."""
+    absent = [set(reader.absent) for reader in readers if reader.count()]
+    if absent and (names := sorted(set.intersection(*absent).difference(given))):
+        raise InvalidArgument(
+            f"the sampled files have no column {listed(names)}: check the spelling, or declare a rare field with "
+            f"--schema {names[0]}=TYPE"
+        )
 
 
 def _usual(names: Iterable[Collection[Any]], optional: Collection[str]) -> frozenset[Any]:

@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
+from idunno.formats.detection import ZSTD_SUFFIXES
 from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import keys, outcome
@@ -60,8 +61,9 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         if inputs.kind == "parquet" and (table := await delta_table_above(run.store, spec.input)):
             warning = f"the input is inside the Delta table {table}, and may hold deleted rows: {DELTA_ADVICE}"
             inputs = inputs._replace(note=join_notes(inputs.note, warning))
-    if run.has_media_column or inputs.kind == "shards":
-        run.require_version(8, "a dataset of shards, or with a column of media,")
+    has_zstd = inputs.kind in ("csv", "jsonl") and any(file.name.endswith(ZSTD_SUFFIXES) for file in inputs.files)
+    if run.has_media_column or inputs.kind == "shards" or has_zstd:
+        run.require_version(8, "a dataset of shards or zstd files, or with a column of media,")
     if inputs.kind in WITHOUT_COLUMNS and (spec.column or spec.names or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument(
             "each file of this input is one row, which has no columns: leave out --keep, --column and --names, or "
@@ -83,6 +85,9 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
+        if types.has_header is None and inputs.kind == "csv":
+            sampled, _ = await _sample(run, source, inputs, last, run_sample)
+            types = replace(types, has_header=sampled.types.has_header)
     elif last is not None and not inputs.files:  # a Delta table has lost all its rows
         types, cost, note = last.types, last.cost, ""
         is_fixed = False

@@ -121,7 +121,8 @@ class Stages:
         for step, params in enumerate(self._reader_params(spec.params)):
             async with self._session(step) as session:
                 readers.append(await session.sample(replace(request, spec=replace(spec, params=params), is_stage=True)))
-        types = Types(kept=readers[0].types.kept, outputs="null", readers=tuple(reader.types for reader in readers))
+        first, each = readers[0].types, tuple(replace(reader.types, has_header=None) for reader in readers)
+        types = Types(kept=first.kept, outputs="null", readers=each, has_header=first.has_header)
         sampled = replace(await self._sample_outputs(request, types), note=self._note(readers))
         async with self._context.directors.take(self._lease.job) as director:
             return await director.sample(FixOutputs(sampled, spec, request.keys), timeout_s=self._context.task_limit_s)
@@ -158,9 +159,10 @@ class Stages:
         """A split for each reader, with that reader's types and parameters."""
         if len(split.types.readers) != len(self._pipeline.readers):
             raise InvalidArgument("the types in the manifest are damaged: score all files again with --all")
+        each = (replace(types, has_header=split.types.has_header) for types in split.types.readers)
         first, *others = (
             replace(file, split=replace(split, types=types, spec=replace(split.spec, params=params)))
-            for types, params in zip(split.types.readers, self._reader_params(split.spec.params), strict=True)
+            for types, params in zip(each, self._reader_params(split.spec.params), strict=True)
         )
         async with self._session(0) as session:
             count = await self._count(session, 0, first)

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import io
+import json
 
 import joblib
 import numpy as np
@@ -216,3 +217,27 @@ def test_chosen_column_is_not_cut_at_blanks_and_json_keeps_optional_keys(lake):
     lake.put("json/b.jsonl", {"x": [3], "tag": "new"})
     lake.run(source="in/json/", keep_all=True)
     assert list(lake.table().tag.fillna("")) == ["", "", "new"]
+
+
+def test_part_without_a_header_needs_names_also_on_a_later_night(lake):
+    (lake.folder / "first.py").write_text("def predict(batch):\n    return batch[:, 0]\n")
+    (lake.folder / "first.toml").write_text('columns = ["a", "day", "b"]\n')
+    lake.client.deploy("first", lake.folder / "first.py")
+    lake.put("a.csv", b"b,day,a\n1,2,0.5\n")
+    lake.run("first")
+    lake.put("b.csv", b"1,2,0.5\n")
+    for _ in range(2):
+        assert [one.file for one in lake.run("first", state="failed").failed_files] == ["b.csv"]
+        manifest = lake.manifest()
+        del manifest["types"]["has_header"]  # as 0.4.0 writes it
+        (lake.output / "_manifest.json").write_text(json.dumps(manifest, separators=(",", ":")))
+    assert lake.run("first", names=["b", "day", "a"]).scored == 2
+    assert list(lake.table().output) == [0.5, 0.5]
+
+
+def test_field_that_json_parts_lack_is_null_unless_all_do(lake):
+    lake.put("a.jsonl", b'{"x": 1}\n' * 5)
+    lake.run(keep="coupon", state="failed")
+    lake.put("b.jsonl", b'{"x": 1}\n' * 1500 + b'{"x": 1, "coupon": "A"}\n')
+    lake.run(keep="coupon", batch_size=700)
+    assert lake.table().coupon.dropna().to_dict() == {1505: "A"}

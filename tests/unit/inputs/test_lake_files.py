@@ -25,7 +25,7 @@ from idunno.models.signature import Signature, TensorSpec
 from tests.support.frames import FRAME, planned, read_all, rows_of
 from tests.support.tables import TEXT, port, signature
 
-XY = signature(port((None, 2), columns=("x", "y")))
+XY = signature(port((None, 2), name="input", columns=("x", "y")))
 XY_FRAME = Signature("python", (TensorSpec("t", "json", (None,), 0, "columns", columns=("x", "y")),), (), typed=True)
 DICTS = Signature("python", (TensorSpec("rows", "json", (None,), 0),), ())
 KEEP_ALL = Options(keep_all=True)
@@ -63,6 +63,7 @@ def merged(folder, files, merge, *arguments):
     return file.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [lines, json.dumps])
 @pytest.mark.parametrize("model", [XY, XY_FRAME])
 @pytest.mark.parametrize("options", [NO_OPTIONS, KEEP_ALL, Options(keep=("coupon",))])
@@ -86,9 +87,20 @@ def test_keys_that_are_ids_are_not_all_kept(path):
 @pytest.mark.parametrize("before", [5, 1500])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
 def test_escaped_quotation_marks_are_read_wherever_they_begin(path, before, end):
-    odd = ['said "no" twice', 'a screen of 32"', ", and so on", '"', 'a\\b "c"', 'one "1" and\ntwo "2"', '",', "C:\\temp"]
+    odd = [
+        'said "no" twice',
+        'a screen of 32"',
+        ", and so on",
+        '"',
+        'a\\b "c"',
+        'one "1" and\ntwo "2"',
+        '",',
+        "C:\\temp",
+    ]
     texts = [*["plain"] * before, *odd, *["plain"] * 1000, *odd]
-    cells = ['"' + one.replace("\\", "\\\\").replace('"', '\\"') + '"' if {'"', ","} & set(one) else one for one in texts]
+    cells = [
+        '"' + one.replace("\\", "\\\\").replace('"', '\\"') + '"' if {'"', ","} & set(one) else one for one in texts
+    ]
     content = f"text,id{end}" + "".join(f"{cell},{at}{end}" for at, cell in enumerate(cells))
     assert rows(path, content, TEXT) == rows(path, lines({"text": text} for text in texts), TEXT)
 

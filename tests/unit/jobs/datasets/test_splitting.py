@@ -132,6 +132,16 @@ def test_compressed_or_recoded_text_is_divided_by_rows(tmp_path, encode):
     )
 
 
+@pytest.mark.slow
+def test_late_escapes_and_fields_are_read_in_every_split(tmp_path):
+    text = "id,a,b\n" + ("x,1,\n" * 9_000 + '"32\\"",1,2\n",y",1,2\n') * 3
+    lines = ('{"id":"x","a":1}\n' * 9_000 + '{"id":"32\\"","a":1,"b":2}\n{"id":",y","a":1,"b":2}\n') * 3
+    rows = asyncio.run(OneFile(tmp_path, "csv", text.encode()).rows(2_000))
+    assert rows[-2] == (27_004, '32"', "[1.0, 2.0]")
+    assert rows == asyncio.run(OneFile(tmp_path, "jsonl", lines.encode()).rows(2_000))
+    assert rows == asyncio.run(OneFile(tmp_path, "", pa.compress(text.encode(), "zstd", asbytes=True)).rows(9_000))
+
+
 def parquet(rows, group_rows):
     rng, file = np.random.default_rng(0), io.BytesIO()
     table = pa.table({name: rng.random(rows) for name in ["a", *(f"unused{at}" for at in range(27)), "b", "id"]})

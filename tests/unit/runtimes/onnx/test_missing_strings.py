@@ -59,6 +59,7 @@ def test_whole_numbers_are_categories_as_the_model_writes_them(tmp_path: Path, w
     for rows in ([1, 2.0, None], ["1", "2.0", ""], ["1.0", "2", None]):
         assert codes(model, Chunk([0, 1, 2], rows)) == right
     assert codes(model, Chunk([0, 1, 2], Table([["1"], ["2.0"], ["NA"]], all_text=True))) == right
+    assert codes(model, Chunk([0, 1, 2], Table([["1"], ["2.0"], ["\\N"]], all_text=True))) == right
 
 
 def test_what_a_table_puts_around_a_category_is_not_part_of_it(tmp_path: Path) -> None:
