@@ -86,8 +86,7 @@ class Labels(Base):
         job: str | HasId = "",
         new_classes: bool = False,
     ) -> Feedback:
-        """Give the true labels for predictions of a tracked model (see `idunno docs
-        drift-and-accuracy`).
+        """Give true labels for tracked predictions (see `idunno docs drift-and-accuracy`).
 
         `labels` is a path, an open file, a table, a dict of columns or a list of dicts. It has the
         column `request` (with `row`, if a request had several), or the columns that a job has kept.
