@@ -184,7 +184,7 @@ class PredictorModel(Model):
             return self.truncation.note(truncated, sum(rows.count for rows in groups))
         if (restore := self._restore) is not None:
             if restore.has_categories:
-                notes = (restore.note(specs, rows.rows, origin_of(rows.shared)) for rows in groups)
+                notes = (restore.note(specs, rows.rows, origin_of(rows.shared), context.has_run) for rows in groups)
         elif note is not None and self.predictor.note_takes_columns:
             notes = (note(by_column(specs, rows.arrays(specs))) for rows in groups)
         elif note is not None:

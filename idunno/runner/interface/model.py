@@ -71,6 +71,8 @@ class CallContext(msgspec.Struct, frozen=True):
     """Internal: whether outputs such as dates become TypedCells, for an application."""
     row_errors: bool = False
     """Whether a request gets an error for each bad row. Otherwise the first one fails it."""
+    has_run: bool = False
+    """Internal, for `note`: the rows were just run, which may have shown that they need none."""
 
     def checkpoint(self) -> None:
         """Call this between two parts of a long computation. Raises Expired."""
@@ -132,7 +134,8 @@ class Model(ABC):
         raise ApiError(f"this version of the model does not serve /v1/{call.endpoint}")
 
     def note(self, groups: Iterable[Group], context: CallContext) -> str:
-        """A warning about a request, or the first rows of a job. They are read on demand."""
+        """A warning about a request, the first rows of a job, or each chunk of a dataset. They are
+        read on demand."""
         return ""
 
     def contributions(self, rows: Group, context: CallContext) -> Contributions:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Final
 
 import numpy as np
@@ -60,11 +61,12 @@ class InputWarnings:
 
 
 def _cells(arrays: Iterable[Array]) -> list[str]:
-    return [cell for array in arrays for cell in array.reshape(-1).tolist()]
+    return list(chain.from_iterable(array.reshape(-1).tolist() for array in arrays))
 
 
 def _category_note(name: str, known: frozenset[str], arrays: Iterable[Array]) -> str:
-    cells = _cells(arrays)
+    if known.issuperset(cells := _cells(arrays)):
+        return ""
     is_missing = next((cell for cell in cells if cell not in known), None) in MISSING_MARKERS
     return new_categories(
         name, cells, known, "missing = ... in its .toml sets its missing-value marker" if is_missing else ""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from functools import cached_property, partial
+from itertools import filterfalse
 from typing import Any, Final
 from unicodedata import normalize
 
@@ -44,6 +45,7 @@ class Categories:
         # A category with blanks shows that blanks matter.
         has_blanks = any(word != word.strip() for word in self._words)
         self._by_bare = {} if has_blanks else {bare(word): word for word in self._words}
+        self._has_met_unknown = False  # since `had_new`
 
     def restore(self, cells: Any, *, is_text: bool) -> Any:
         """The column as it was in training. `is_text`: the input is delimited text or a sheet.
@@ -71,9 +73,11 @@ class Categories:
     def _category(self, cell: Any, *, is_text: bool) -> Any:
         if is_missing(cell):
             return self._empty if is_text else self.null
-        if isinstance(cell, str):
-            return cell if cell in self._known else self._of_string(cell, is_text=is_text)
-        return self._of_number(cell) if isinstance(cell, int | float) else cell
+        if (isinstance(cell, str) and cell in self._known) or not isinstance(cell, str | int | float):
+            return cell
+        found = self._of_string(cell, is_text=is_text) if isinstance(cell, str) else self._of_number(cell)
+        self._has_met_unknown |= found not in self._known and not is_missing(found)
+        return found
 
     def _of_string(self, cell: str, *, is_text: bool) -> Any:
         if (word := bare(cell)) in self._by_bare:
@@ -126,20 +130,37 @@ class Categories:
         distinct = cells.unique() if cells.dtype.type is str and len(cells) > _FEW_CELLS else cells
         unknown = {cell for cell in distinct.tolist() if isinstance(cell, str)} - self._known
         fixed = {cell: self._by_bare[bare(cell)] for cell in unknown if bare(cell) in self._by_bare}
+        self._has_met_unknown |= len(unknown) > len(fixed)
         if not fixed:
             return cells
         return np.fromiter(
             (fixed.get(cell, cell) if isinstance(cell, str) else cell for cell in cells.tolist()), object, len(cells)
         )
 
+    def had_new(self, cells: Any) -> bool:
+        """Whether cells that were just restored may need a note. Looking at each string again would
+        slow a fast model down."""
+        had_unknown, self._has_met_unknown = self._has_met_unknown, False
+        if had_unknown or cells.dtype.kind == "O":
+            return had_unknown
+        distinct = np.unique(cells) if isinstance(cells, np.ndarray) else cells.unique()
+        return any(map(self._is_new, distinct.tolist()))
+
     def note(self, restored: Any) -> str:
         cells = restored.tolist()
-        if self._column.is_hashed or not any(map_distinct(self._is_new, cells)):
+        try:
+            unknown = set(cells) - self._known
+        except TypeError:  # lists or dicts
+            cells = list(filter(self._is_category, cells))
+            unknown = set(cells) - self._known
+        if self._column.is_hashed or not any(map(self._is_new, unknown)):
             return ""
         if self._column.is_complete:
-            return new_categories(str(self._name), list(filter(self._is_category, cells)), self._known)
+            if others := set(filterfalse(self._is_category, unknown)):
+                cells = list(filterfalse(others.__contains__, cells))
+            return new_categories(str(self._name), cells, self._known)
         similar = {_letters(word): word for word in self._words}
-        for cell in sorted({cell for cell in cells if isinstance(cell, str)} - self._known):
+        for cell in sorted(cell for cell in unknown if isinstance(cell, str)):
             if _letters(cell) in similar:
                 return f"{self._name} has {cell!r}, but the model's encoder knows it as {similar[_letters(cell)]!r}"
         return ""

@@ -23,6 +23,7 @@ from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runtimes.tabular.categories import Categories
 from idunno.runtimes.tabular.columns import categorical, is_missing
 
+HEAD_ROWS: Final = 16
 COLUMNS_MAX: Final = 2_000
 """More keys are the words of a vocabulary. Each node keeps each signature, so it omits them."""
 
@@ -97,8 +98,14 @@ class DictRestorer:
         found = self._categories[key].restore(np.fromiter(cells, object, len(cells)), is_text=origin.is_text)
         return found.tolist() if isinstance(cell, list) else found[0]
 
-    def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin) -> str:
-        """About new categories, misspelt keys, rows without a known key, and missing numbers."""
+    def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin, has_run: bool) -> str:
+        """About new categories, misspelt keys, rows without a known key, and missing numbers.
+        Of rows that were just run without a new category, the first ones stand for all."""
+        if has_run:
+            rows = arrays[specs[0].name]
+            had_new = [categories.had_new(rows) for categories in self._categories.values()]
+            if not any(had_new) and not self.note(specs, {specs[0].name: rows[:HEAD_ROWS]}, origin, False):
+                return ""
         given = [row for row in arrays[specs[0].name] if isinstance(row, dict)]
         rows, notes = self._rows(given, origin)[0], []
         if empty := rows.count({}):

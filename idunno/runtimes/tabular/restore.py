@@ -66,12 +66,12 @@ class Restorer:
             columns = dict.fromkeys(self._order, np.full(len(given), np.nan)) | columns
         return {first.name: Frame(columns, len(given))}
 
-    def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin) -> str:
+    def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin, has_run: bool) -> str:
         """About categories that are new to the model."""
         columns, notes = self._columns(specs, arrays), []
         labels = self._labels(list(columns))
         for name, categories in self.categories.items():
-            if (label := labels.get(name)) is not None:
+            if (label := labels.get(name)) is not None and (not has_run or categories.had_new(columns[label])):
                 try:
                     cells = categories.restore(columns[label], is_text=origin.is_text)
                 except RowsRejected:  # these rows get errors, which say more

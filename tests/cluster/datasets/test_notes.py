@@ -24,9 +24,10 @@ def plans(located):
     (root / "plans/requirements.txt").touch()
     joblib.dump(make_pipeline(steps, LinearRegression()).fit(known, [1, 2]), root / "plans/model.joblib")
     client.deploy("plans", root / "plans")
+    client.set_application("offers", ["plans"])
 
 
-@pytest.mark.parametrize("model", ["plans"])
+@pytest.mark.parametrize("model", ["plans", "offers"])
 def test_late_categories_and_escaped_cells_of_a_later_night_are_counted(lake, plans, model):
     def night(name, cells, key="a"):
         lake.put(name, {"id": key, "x": 1.0, "plan": cells})
@@ -38,7 +39,9 @@ def test_late_categories_and_escaped_cells_of_a_later_night_are_counted(lake, pl
     assert (new.count, new.examples, new.is_warning) == (6, ["b.parquet", "c.parquet"], True)
     assert (escaped.count, escaped.is_warning, "--no-escape-formulas" in escaped.text) == (2, False, True)
     assert lake.run(model, keep="id", format="csv").notes == [new, escaped]
+    assert any("c.parquet" in one.why for one in lake.client.status().attention)
     assert not night("d.parquet", ["free"])
+    assert not any("c.parquet" in one.why for one in lake.client.status().attention)
     assert lake.manifest()["notes"].keys() == {new.cause, escaped.cause}
 
 
@@ -86,3 +89,10 @@ def test_an_emptied_file_of_a_group_keeps_its_row_until_it_is_restored(lake):
         assert lake.table().equals(before)
     lake.put("b.txt", b"back")
     lake.run("length")
+
+
+def test_an_ordinary_job_has_the_same_row_errors_with_tasks_of_one_row(lake):
+    lake.deploy("inverse")
+    info = lake.client.infer("inverse", [{"x": x} for x in (0, 0, 1, 2, 0)], batch_size=1).wait()
+    assert (info.state, info.errors) == ("success", 3)
+    assert lake.client.infer("inverse", [{"x": 0}] * 2, batch_size=1).wait().state == "failed"

@@ -12,6 +12,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema.names import SCHEDULES, manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Receipt
+from idunno.jobs.datasets.notes import CAUSES_MAX, Note
 from tests.support.state_machine import ADMIN, ALICE, BOB, N1, READER, SYSTEM, World, machine_from, snapshot_of, timing
 from tests.unit.coordinator.state_machine.support import fail
 
@@ -169,3 +170,11 @@ def test_only_admins_and_nodes_read_plans_and_schedules(name):
     world.put(name, actor=SYSTEM)
     readers = [actor for actor in (READER, ALICE, BOB, ADMIN, SYSTEM) if may_read(name, actor, world.machine)]
     assert readers == [ADMIN, SYSTEM]
+
+
+def test_a_run_keeps_few_notes_until_its_commit_and_harmless_ones_displace_no_warning():
+    many = {str(number): Note("harmless") for number in range(2 * CAUSES_MAX)}
+    world = after(PLAN, replace(split(0), notes=many), replace(split(1), notes={"new": Note("harmful", True)}))
+    assert list(job_of(world).dataset.notes) == [*list(many)[:CAUSES_MAX], "new"]
+    world.do(COMMIT, SYSTEM)
+    assert not job_of(world).dataset.notes

@@ -15,10 +15,11 @@ from idunno.features.dashboard.core.snapshot import seen_by
 from idunno.features.dashboard.service.datasets import DatasetCounters
 from idunno.features.dashboard.service.metrics import of_datasets
 from idunno.features.dashboard.service.rows import JOBS_MAX, Rows
-from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, FailedFile
+from idunno.jobs.datasets.spec import DatasetNote, DatasetReport, DatasetSpec, FailedFile
+from idunno.node.services.dataset_warnings import LISTED_MS, dataset_warnings
 from idunno.wire.calls import Actor, Role
 from tests.browser.scenes import Scene, snapshot
-from tests.support.state_machine import ADMIN, BOB, N1, READER, SYSTEM, World, timing
+from tests.support.state_machine import ADMIN, ALICE, BOB, N1, READER, SYSTEM, World, timing
 
 
 @pytest.fixture
@@ -90,3 +91,14 @@ def test_only_owners_and_admins_see_failed_files_and_schedules(viewer, sees_runs
     text = msgspec.json.encode(shown).decode()
     assert ("s3://lake/" in text) == sees_runs
     assert ("part-3.csv" in text) == ("is damaged" in text) == bool(shown.schedules) == sees_all
+
+
+@pytest.mark.parametrize("is_warning", [True, False])
+def test_only_a_warning_is_a_problem_for_a_while_and_only_its_user_and_admins_read_it(world, is_warning):
+    report = DatasetReport(notes=[DatasetNote(cause="1", text="has 'private'", is_warning=is_warning)])
+    world.do(d.CompleteSplit("run", N1, 1, Receipt("1", 1), 1, 1, timing(1)), SYSTEM)
+    world.do(d.CommitDataset("run", N1, 2, msgspec.json.encode(report)), SYSTEM)
+    for actor in (ALICE, ADMIN, BOB, READER, None):
+        problems = dataset_warnings(world.machine.ledger, [], actor, world.now_ms)
+        assert ["private" in one.why for one in problems] == [actor in (ALICE, ADMIN)] * is_warning
+    assert not dataset_warnings(world.machine.ledger, [], ADMIN, world.now_ms + LISTED_MS)

@@ -15,6 +15,10 @@ from idunno.features.schedules.core.cron import next_due_ms
     ("cron", "zone", "times"),  # in UTC; the first is the start
     [
         ("@daily", "UTC", "01-01T00:00 01-02T00:00 01-03T00:00"),
+        ("@midnight", "UTC", "01-01T00:00 01-02T00:00 01-03T00:00"),
+        ("0 0 * * sat-sun,TUE", "UTC", "01-01T00:00 01-02T00:00 01-03T00:00 01-05T00:00 01-09T00:00"),
+        ("0 0 * * SUN-SUN", "UTC", "01-01T00:00 01-03T00:00 01-10T00:00"),
+        pytest.param("*/90 * * * *", "UTC", "01-01T00:00 01-01T01:00 01-01T02:00", id="as it was stored"),
         ("0 2 * * MON", "Asia/Kolkata", "01-01T00:00 01-03T20:30 01-10T20:30"),
         pytest.param("30 2 * * *", "Europe/Berlin", "03-27T01:30 03-28T01:00 03-29T00:30", id="skipped"),
         pytest.param("0,30 2,3 * * *", "Europe/Berlin", "03-28T00:00 03-28T01:00 03-28T01:30", id="several skipped"),
