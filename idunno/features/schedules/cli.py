@@ -126,7 +126,7 @@ def _show(schedules: Sequence[ScheduleInfo]) -> None:
         ("next run", lambda info: _minute(info.next_run)),
         ("last run", lambda info: _minute(info.last_run)),
         ("result", lambda info: info.last_state or None),
-        ("row errors", lambda info: info.last_row_errors),
+        ("errors", lambda info: info.last_row_errors),
         ("job", lambda info: info.job or None),
         ("reason", lambda info: info.reason or info.last_error),
     ]
