@@ -24,8 +24,11 @@ def open_parquet(file: IO[bytes], unit: str = "ns", metadata: Any = None) -> Any
     file.seek(0)
     if file.read(4) == b"PARE":
         raise InvalidArgument("the Parquet file is encrypted, which is not supported: write it without encryption")
+    # Through a Python file, each page would be copied once more, and one of images has 100 MB.
+    # A second opening keeps the file, whose name may be gone by then.
+    path = str(file.name) if metadata is None and isinstance(getattr(file, "raw", None), io.FileIO) else ""
     return pyarrow.parquet.ParquetFile(
-        file,
+        path if path.startswith("/") and path.isascii() else file,
         metadata=metadata,
         buffer_size=BUFFER_BYTES,
         pre_buffer=False,

@@ -247,6 +247,8 @@ class Columnar(Reader):
 
     def close(self) -> None:
         self._later = None  # it refers to this reader, and the garbage collector seldom runs
+        if self._parquet is not None:
+            self._parquet.close()
         self._file.close()
 
 

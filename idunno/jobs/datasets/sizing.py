@@ -39,6 +39,9 @@ READ_BYTES_PER_S: Final = 100e6
 FOOTER_S: Final = 0.01
 GAIN: Final = 20
 """Work that only serves to divide other work takes at most this fraction of it."""
+MEDIA_ROW_BYTES: Final = 4_096
+MEDIA_GAIN: Final = 2
+"""GAIN for the last splits of larger rows. Their long row groups would leave slots idle."""
 
 Positive = Annotated[float, msgspec.Meta(ge=1e-12, le=1e15)]
 
@@ -106,7 +109,11 @@ class Sizer:
             text = whole and TextRange(whole.head, offsets[first], offsets[last], rows[first])
             fetched = offsets[last] - offsets[first]
             for usual in self._pieces(Span(rows[first], rows[last], text), self.rows, fetched):
-                yield from self._pieces(usual, self._size(later + rows[-1] - usual.last), fetched)
+                count, after = usual.last - usual.first, later + rows[-1] - usual.last
+                if fetched > MEDIA_ROW_BYTES * (rows[last] - rows[first]) and after < (self._slots - 1) * count:
+                    yield from self._pieces(usual, max(self._size(after), count // self._slots), fetched, MEDIA_GAIN)
+                else:
+                    yield from self._pieces(usual, self._size(after), fetched)
 
     def _cuts(self, rows: Sequence[int], offsets: Sequence[int]) -> Iterator[int]:
         """Between blocks, each at the boundary that is nearest to an equal share."""
@@ -116,10 +123,10 @@ class Sizer:
                 yield (first := at)
         yield len(rows) - 1
 
-    def _pieces(self, span: Span, size: int, fetched_bytes: int) -> Iterator[Span]:
+    def _pieces(self, span: Span, size: int, fetched_bytes: int, gain: int = GAIN) -> Iterator[Span]:
         """Equal pieces of about `size` rows, or more if each must fetch many bytes again."""
         rows = span.last - span.first
-        least_s = min(2 * LONG_S, GAIN * fetched_bytes / READ_BYTES_PER_S)
+        least_s = min(2 * LONG_S, gain * fetched_bytes / READ_BYTES_PER_S)
         least = min(least_s / self._cost.seconds, UNDIVIDED_BYTES_MAX / self._cost.output_bytes)
         count = max(1, math.ceil(rows / size) if self._is_given else round(rows / max(size, least)))
         for first, last in pairwise(span.first + rows * at // count for at in range(count + 1)):

@@ -16,7 +16,6 @@ from idunno.formats import arrow_arrays, cells, forms, writers
 from idunno.formats.outputs import Form, Vector
 from idunno.formats.table_builder import OutputMisfit, TableBuilder
 from idunno.formats.values import Values, values_of
-from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.inputs.tables.columnar import INDEX
 from idunno.inputs.tables.constants import scalar_of
@@ -80,8 +79,8 @@ class PartEncoder:
         self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(schema))))
         deleted = deleted_rows(scoring.piece.deletion_vector)
         self._gaps = deleted - np.arange(len(deleted))  # how many rows are left before each deleted one
-        if scoring.piece.referenced and fold_name(scoring.spec.column) in (fold_name(one.name) for one in self._kept):
-            self._group_rows = self._group_rows if scoring.piece.referenced.places else MEDIA_GROUP_ROWS
+        if scoring.piece.referenced is not None and any("binary" in str(one.type) for one in self._kept):
+            self._group_rows = MEDIA_GROUP_ROWS
         self._tables: list[pa.Table] = []
         self._sink = io.BytesIO()
         self._writer: Any = None

@@ -7,7 +7,7 @@ import gzip
 import pandas as pd
 import pytest
 
-from tests.unit.inputs.test_media_columns import png, shard
+from tests.support.samples.shards import png, shard
 
 
 def outputs(lake):

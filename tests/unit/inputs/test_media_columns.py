@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import base64
 import io
-import tarfile
 from contextlib import closing
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
-from PIL import Image
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.members import SHARD
@@ -21,26 +19,12 @@ from idunno.inputs.tables import media
 from idunno.models.options import Options
 from idunno.models.signature import BYTES, IMAGE, RULES, SPEECH, Signature, TensorSpec
 from idunno.runner.jobs.sources import read_chunks
+from tests.support.samples.shards import png, shard
 
 PILLOW = Signature(kind="python", inputs=(TensorSpec("x", BYTES, (None,), 0, IMAGE),), outputs=())
 TENSOR = replace(PILLOW, inputs=(TensorSpec("x", "float32", (None, 3, None, None), 0, IMAGE),))
 FILES = replace(PILLOW, inputs=(TensorSpec("file", BYTES, (None,), 0, "file"),))
 WHISPER = replace(FILES, task=SPEECH, stepwise=True)
-
-
-def png(grey):
-    Image.new("RGB", (4, 4), (grey,) * 3).save(file := io.BytesIO(), "PNG")
-    return file.getvalue()
-
-
-def shard(greys):
-    with tarfile.open(fileobj=(file := io.BytesIO()), mode="w") as archive:
-        for grey in greys:
-            for suffix, content in {"cls": b"1", "png": png(grey), "json": b"{}"}.items():
-                member = tarfile.TarInfo(f"{grey}.{suffix}")
-                member.size, member.mtime = len(content), 0.5  # which takes an extended header
-                archive.addfile(member, io.BytesIO(content))
-    return file.getvalue()
 
 
 def chunks_of(cells, signature=PILLOW):

@@ -27,6 +27,11 @@ def test_all_slots_share_one_row_group_of_an_expensive_model(row_s):
     assert 1 <= min(seconds) <= max(seconds) <= 60
 
 
+def test_slots_share_one_row_group_of_images():
+    sizer = Sizer(RowCost(0.002, 50_000, 50_000, 20), 4_000, RunCapacity(2))
+    assert [span.last for span in sizer.spans(Layout([4_000], [4_000 * 50_000]), 0)] == [2_000, 4_000]
+
+
 def test_planner_does_not_scan_many_files_of_a_cheap_model():
     sizer = Sizer(RowCost(1e-6, 100, 100, 20), 10**9, RunCapacity(16))
     assert not sizer.divides(Entry("a", 150 * 10**6, "1"), 0, has_footer=False)
