@@ -96,7 +96,7 @@ def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSp
         is_nested,
         options.keep,
         options.keep_all,
-        bool(options.column),
+        is_chosen=bool(options.column),
         header=options.names,
     )
 
