@@ -78,6 +78,8 @@ class DeltaRuns(Load):
         DeltaTable(self.source).delete(f"id < {turn * ROWS // 2}")
         options = ["--keep", "id", "--format", "delta", "--output", f"{self.target.as_uri()}/"]
         job = self.clients.command("infer", "slow", f"{self.source.as_uri()}/", *options, timeout_s=400)["job"]
-        rows, scores = (DeltaTable(table).to_pandas().sort_values("id") for table in (self.source, self.target))
+        rows, scores = (
+            DeltaTable(table).to_pandas(engine="datafusion").sort_values("id") for table in (self.source, self.target)
+        )
         expect(scores["output"].tolist(), (3 * rows["x"]).tolist(), job=job)
         expect(DeltaTable(self.target).version(), turn, job=job)
