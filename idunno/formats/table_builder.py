@@ -111,5 +111,9 @@ def case_notes(kept: Sequence[str], keys: Sequence[str] = ()) -> list[str]:
     clashing = [name for name in names if counts[name.casefold()] > 1]
     if not clashing:
         return []
-    effect = "a folder's key replaces such a column" if set(clashing) & set(keys) else "Spark and DuckDB confuse them"
+    effect = (
+        "a folder's key replaces such a column if it is equal"
+        if set(clashing) & set(keys)
+        else "Spark and DuckDB confuse them"
+    )
     return [f"the names {listed(clashing)} differ only by case, and {effect}: rename them in the input"]

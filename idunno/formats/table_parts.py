@@ -10,6 +10,7 @@ import re
 import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import date
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
@@ -154,6 +155,11 @@ def partitions(url: str, names: Sequence[str]) -> list[dict[str, Value]]:
             )
     types = {key: type_of([value for row in rows if (value := row[key]) is not None]) for key in rows[0]}
     return [{key: None if row[key] is None else kind(row[key]) for key, kind in types.items()} for row in rows]
+
+
+def date_value(text: str) -> TypedText:
+    """A key's value for an ISO date. Raises ValueError."""
+    return TypedText(date.fromisoformat(text).isoformat(), "date32")
 
 
 def type_of(values: Collection[str]) -> type:

@@ -52,7 +52,7 @@ dataset_options: Final = together(
         "--schema",
         callback=_schema,
         metavar="NAME=TYPE[,..]",
-        help="Dataset: the types of input columns and outputs: bool, int64, float64, string, TYPE[] or TYPE[N].",
+        help="Dataset: the types of columns, keys and outputs: bool, int64, float64, string, date, TYPE[] or TYPE[N].",
     ),
     click.option("--per-file", is_flag=True, help="Dataset: give the model each file as a whole."),
     click.option("--all", is_flag=True, help="Dataset: also score the files that have not changed."),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from datetime import date
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
@@ -13,7 +12,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import join_notes
-from idunno.formats.table_parts import TypedText, Value, folder_values, type_of
+from idunno.formats.table_parts import TypedText, Value, date_value, folder_values, type_of
 from idunno.jobs.datasets.inputs import Inputs
 from idunno.jobs.datasets.manifest import Manifest, Part
 from idunno.jobs.datasets.spec import DatasetSpec
@@ -36,7 +35,7 @@ _TYPES: Final = {
     "int": _KeyType("int64", r"[+-]?[0-9]{1,18}(\.0*)?", lambda text: int(text.partition(".")[0])),
     "float": _KeyType("float64", r"(?i)[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]+)?|nan|-?inf(inity)?", float),
     "bool": _KeyType("bool", r"(?i)true|false|0|1", lambda text: text.lower() in ("true", "1")),
-    "date32": _KeyType("date", r"\d{4}-?\d\d-?\d\d", lambda text: TypedText(str(date.fromisoformat(text)), "date32")),
+    "date32": _KeyType("date", r"\d{4}-?\d\d-?\d\d", date_value),
     "str": _KeyType("string", r"(?s).*", str),
 }
 """By their names in the manifest."""

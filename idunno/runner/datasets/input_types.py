@@ -99,6 +99,8 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
         for fixed in types.frame
     )
     for at, (column, fixed) in enumerate(zip(reader.schema, types.frame, strict=True)):
+        if signature.kind in ESTIMATORS and isinstance(reader.piece.partition.get(str(column.name)), str):
+            continue  # a category may be 007 beside 12
         if column.type != fixed.type and not (takes_frame(signature) and dtype_of(column) == dtype_of(fixed)):
             raise misfit(column.name, column.type, fixed.type)
         if column.offset_s != fixed.offset_s:

@@ -34,8 +34,8 @@ EMPTY: Final = b"empty"
 FINER: Final = b"finer"
 """Marks a file's column that has the name of a key, but other values than its folder."""
 _HOW_TO_READ: Final = (
-    "the parts now differ: read them with union_by_name in DuckDB, mergeSchema in Spark, or the newest part's schema "
-    "in pandas and Polars, or make them equal with --all"
+    "readers that take one part's schema miss that, or fail: unite the parts by name (see `idunno docs "
+    "reference/datasets`), or write them all again with --all"
 )
 
 
@@ -150,17 +150,17 @@ def unite(request: UniteKept) -> Inspected:
         fields |= {name: _marked(before[name], [EMPTY]) for name in empty & before.keys()}
     for schema in schemas:
         for name, own in zip(as_spelled_in(fields, schema.names), schema, strict=True):
-            if name in fields or request.is_new or not is_row_number(own):
+            if name in fields or request.is_new or not _is_row_number(own):
                 fields[name] = _united(fields.get(name), own.with_name(name), request)
     changed = [name for name, field in fields.items() if name not in before or field.type != before[name].type]
     finer = [name for name, field in fields.items() if FINER in marks(field) - marks(before.get(name, portable(field)))]
     notes = [f"the column {name} has other values than its folder, so it is kept as input_{name}" for name in finer]
-    if not request.is_new and (changed or finer):
-        notes.append(f"the kept columns {listed(changed or finer)} are new or have a new type, so {_HOW_TO_READ}")
+    if not request.is_new and request.spec.format != "delta" and (changed or finer):
+        notes.append(f"earlier parts lack {listed(changed or finer)} or have another type there, and {_HOW_TO_READ}")
     return Inspected(kept=bytes(pa.schema(fields.values()).serialize()), note="; ".join(notes))
 
 
-def is_row_number(field: Any) -> bool:
+def _is_row_number(field: Any) -> bool:
     """pandas stores such an index after any filter. It is no reason to change an output."""
     return bool(field.name.startswith(INDEX) and pa.types.is_integer(field.type))
 

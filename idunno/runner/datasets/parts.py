@@ -143,7 +143,9 @@ class PartEncoder:
         own = dict(zip(as_spelled_in(fields, kept.column_names), kept.columns, strict=True)) if kept else {}
         for name in sorted(own.keys() - fields.keys()):
             self._check_droppable(name, own[name])
-        for name in fields.keys() - own.keys():
+        for name in sorted(fields.keys() - own.keys()):
+            if self._scoring.spec.keep_all and name not in piece.partition:  # the reader notes those of --keep
+                self.notes.add(f"the column {name} is null in the files that lack it", is_warning=False)
             own[name] = pa.chunked_array([pa.repeat(scalar_of(piece.partition.get(name)), count)])
         return [self._kept_column(own[name], field) for name, field in fields.items()]
 

@@ -11,7 +11,7 @@ import pytest
 import idunno
 from tests.cluster.datasets.conftest import Lake
 from tests.cluster.harness import TOP
-from tests.cluster.membership.test_releases import PREVIOUS_COMMIT, Mixed, old_release
+from tests.cluster.membership.old_releases import PREVIOUS_COMMIT, Mixed, old_release
 
 pytestmark = pytest.mark.cluster
 

@@ -87,9 +87,10 @@ def test_kept_columns_come_and_go_without_scoring_again(lake, suffix, model):
     lake.run(model, keep_all=True)
     lake.put(f"2.{suffix}", {output: ["mine"], "x": [1], "z": [1], "c": ["web"]})
     assert lake.run(model, keep_all=True).scored == 1
-    assert "union_by_name" in lake.info.note
+    assert "earlier parts lack" in lake.info.note
     lake.put(f"3.{suffix}", {"x": [1], "z": [1]})
-    assert lake.run(model, keep_all=True).scored == 1
+    report = lake.run(model, keep_all=True)
+    assert (report.scored, "c is null" in str(report.notes)) == (1, True)
     assert column(lake, "c") == ["absent", "web", None]
     assert list(rows(lake)[1]) == [*rows(lake)[0], f"input_{output}", "c"]
     assert len(set(column(lake, output))) == 1

@@ -1,0 +1,88 @@
+"""Clusters with nodes of an older release, which is taken from the repository's history."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import idunno
+from idunno.base.errors import IdunnoError
+from idunno.node.directory.identity import running_pid
+from tests.cluster.harness import TOP, Cluster, until
+
+PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "5eb4f59e046e353c9e367288d37c86a4d3d7a3bb"
+
+
+def git(*words: str) -> bytes:
+    done = subprocess.run(["git", "-C", str(TOP), *words], capture_output=True, check=False)
+    if done.returncode != 0:
+        pytest.skip(f"no history to take an older release from: {done.stderr.decode().strip()[:200]}")
+    return done.stdout
+
+
+def old_release(directory: Path, commit: str) -> Path:
+    """The older release, unpacked."""
+    archive = git("archive", commit, "idunno")
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", str(directory)], input=archive, check=True)
+    return directory
+
+
+class Mixed(Cluster):
+    """Nodes of two releases; commands are the new one's."""
+
+    def __init__(self, nodes: int, old: Path) -> None:
+        super().__init__(nodes)
+        self.old = old
+
+    def up(self) -> object:
+        """By the old release."""
+        place = ("--dir", str(self.directory), "--port", str(self.port))
+        return self.old_command("up", "--nodes", str(self.nodes), *place)
+
+    def old_command(self, *words: str) -> str:
+        environment = {**self.environment(), "PYTHONPATH": str(self.old)}
+        done = subprocess.run(
+            [sys.executable, "-m", "idunno", *words],
+            env=environment,
+            cwd=self.old,
+            capture_output=True,
+            text=True,
+            timeout=90,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def restart(self, name: str, release: Path) -> None:
+        """As an operator does: stop it, install, start it."""
+        pid = self.pid(name)
+        os.kill(pid, signal.SIGTERM)
+        until(lambda: running_pid(self.directory / name) is None, f"the end of {name}")
+        self.start_node(name, release)
+
+        def whole() -> bool:
+            try:
+                with idunno.connect(str(self.directory / name), timeout_s=5.0) as node:
+                    members, status = node.members(), node.status()
+            except (IdunnoError, OSError):
+                return False
+            active = [member.name for member in members if member.state == "active"]
+            return len(active) == self.nodes and status.scheduler is not None and not status.recovering
+
+        until(whole, f"a whole cluster after the restart of {name}")
+
+    def led_by(self, names: list[str], release: Path) -> None:
+        """Restart the leader, as the release it is, until one of these leads."""
+        for _ in range(6):
+            with idunno.connect(str(self.directory)) as cluster:
+                leader = until(lambda: cluster.status().scheduler, "a scheduler")
+            if leader in names:
+                return
+            self.restart(leader, release)
+        raise AssertionError(f"none of {names} leads")
