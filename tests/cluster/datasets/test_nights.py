@@ -174,7 +174,6 @@ def test_thirty_nights(lake, model, kind, format, seed):
     options = {"keep_all": True, "format": format}
     lake.run("nightly", **options)
     for night, change in enumerate(source.rng.sample(source.changes() * 4, NIGHTS)):
-        print(night, change.__name__)
         cause = change()
         report, rows = lake.run("nightly", **options), read(lake.input, kind)
         assert_scored(rows, read(lake.output, format), model)
