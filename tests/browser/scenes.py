@@ -10,7 +10,7 @@ from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core import snapshot as s
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Charts
-from idunno.jobs.datasets.spec import FailedFile
+from idunno.jobs.datasets.spec import DatasetNote, FailedFile
 from idunno.models.hosted.devices import Device
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -159,6 +159,7 @@ def _run(at, model, mark, now):
         unchanged=1_200,
         failed=3 * len(failed),
         failed_files=failed,
+        notes=[DatasetNote(cause="1", text=f"40 rows failed{mark}", files=2, examples=[f"b.csv{mark}"])] * len(failed),
     )
     return replace(job, job=f"d{at}" * 16, rate=700.0 * bool(job.done), dataset=dataset)
 

@@ -104,6 +104,7 @@ def test_dataset_runs_show_progress_and_failed_files_beside_schedules_and_have_n
         page.shows(text, ".runs .running")
     for text in ("3 failed files", "day=7/part-3.csv: column age is not a number", "2 more: idunno results d3d3d3d3"):
         page.shows(text, ".runs .failed")
+    page.shows("(in b.csv and 1 more)", ".runs .failed")
     for text in ("0 2 * * * Europe/Berlin", "failed 40 min ago", "next in 20 min", "idunno schedule resume old"):
         page.shows(text, ".schedules")
     before = page.run("document.querySelector('.runs .running').textContent")

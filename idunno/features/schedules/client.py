@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from idunno.client import compat
-from idunno.client.connection.base import Base, new_request
+from idunno.client.connection.base import Base, log, new_request
 from idunno.features.datasets.client import check_supported, spec_of
 from idunno.features.schedules.api import (
     ACCEPT_SCHEDULE,
@@ -21,6 +21,7 @@ from idunno.features.schedules.api import (
     ScheduleInfo,
     ScheduleSpec,
 )
+from idunno.features.schedules.core.cron import step_note
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 from idunno.wire.calls import A, Empty, Method, Q
 
@@ -94,7 +95,10 @@ class Schedules(Base):
 
 async def put_schedule(client: Base, spec: ScheduleSpec) -> ScheduleInfo:
     await check_supported(client, spec.dataset)
-    return await _call(client, ADD_SCHEDULE, AddSchedule(spec))
+    info = await _call(client, ADD_SCHEDULE, AddSchedule(spec))
+    if note := step_note(spec.cron):
+        log.warning("schedule %s: %s", spec.name, note)
+    return info
 
 
 async def _call(client: Base, method: Method[Q, A], request: Q) -> A:

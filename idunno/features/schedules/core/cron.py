@@ -22,7 +22,13 @@ _NAMED: Final = {
 }
 _ALIASES: Final = {"@midnight": "@daily", "@annually": "@yearly"}
 _TO_SUNDAY: Final = re.compile(r"(?i)\b(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)\b(?=\S*\s*$)")
-_PERIODS: Final = (("minutes", 60), ("hours", 24), ("days", 31), ("months", 12), ("weekdays", 7))
+_FIELDS: Final = (
+    ("minutes", 60, "an hour"),
+    ("hours", 24, "a day"),
+    ("days", 31, "a month"),
+    ("months", 12, "a year"),
+    ("weekdays", 7, "a week"),
+)
 _LINE: Final = re.compile(r"[ -~\t]{1,256}")
 _USAGE: Final = "write minute, hour, day of month, month and day of week, as in '0 2 * * *'"
 
@@ -32,14 +38,12 @@ def respelled(cron: str) -> str:
     return _ALIASES.get(cron) or _TO_SUNDAY.sub(r"\1-7", cron)
 
 
-def check_steps(cron: str) -> None:
-    """Raises InvalidArgument for a step that exceeds its field: `*/90` would run every hour."""
-    for field, (unit, period) in zip(cron.split(), _PERIODS, strict=False):
-        if (step := max(map(int, re.findall(r"/(\d+)", field)), default=0)) > period:
-            raise InvalidArgument(
-                f"the cron line {cron[:80]!r} would not run every {step} {unit}, since cron counts them only up to "
-                f"{period}: use a shorter step, or one in a larger unit, as in '0 */2 * * *' for every two hours"
-            )
+def step_note(cron: str) -> str:
+    """The warning about a valid line with a step that exceeds its field, as `*/90` does; or ""."""
+    for field, (unit, most, period) in zip(cron.split(), _FIELDS, strict=False):
+        if (step := max(map(int, re.findall(r"/(\d+)", field)), default=0)) > most:
+            return f"the step in {field} means once {period}, not every {step} {unit}: cron counts only up to {most}"
+    return ""
 
 
 @lru_cache(maxsize=1024)

@@ -22,7 +22,7 @@ from idunno.features.audit.service import record_change
 from idunno.features.datasets.service import DatasetService
 from idunno.features.schedules import api
 from idunno.features.schedules.api import AddSchedule, ByName, RunSchedule, ScheduleInfo, ScheduleList, ScheduleSpec
-from idunno.features.schedules.core.cron import check_steps, next_due_ms, respelled
+from idunno.features.schedules.core.cron import next_due_ms, respelled
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.launcher import Launcher
 from idunno.features.schedules.service.records import Schedule, ScheduleRecords, Settings
@@ -107,6 +107,8 @@ class ScheduleService:
         async with self._adding:
             while True:
                 await self._node.cluster.read(left_s(call))
+                if respelled(spec.cron) != spec.cron:  # a leader of 0.4.0 would pause the schedule
+                    self._node.machine.roster.require_version(8, f"the cron line {spec.cron!r}")
                 if await self._records.find(spec.name) is not None:
                     return await self._change(call, spec.name, "change", partial(self._changed, spec, call.actor))
                 if await self._put(await self._new(spec, call.actor), "add", call):
@@ -118,14 +120,7 @@ class ScheduleService:
                 f"{owner.name} has {USER_SCHEDULES_MAX} schedules, which is the limit: `idunno schedule rm NAME`"
             )
 
-    def _check_new_line(self, cron: str) -> None:
-        """A stored line is not checked, and keeps its meaning."""
-        check_steps(cron)
-        if respelled(cron) != cron:  # a leader of 0.4.0 would pause the schedule
-            self._node.machine.roster.require_version(8, f"the cron line {cron!r}")
-
     async def _new(self, spec: ScheduleSpec, actor: Actor) -> Settings:
-        self._check_new_line(spec.cron)
         spec = replace(spec, dataset=await self._datasets.check(actor, spec.dataset))
         if len(self._records.names()) >= SCHEDULES_MAX:
             raise Exhausted(f"the cluster has {SCHEDULES_MAX} schedules, which is the limit: `idunno schedule rm NAME`")
@@ -144,8 +139,6 @@ class ScheduleService:
         spec = replace(spec, dataset=await self._datasets.check(actor, spec.dataset))
         if spec == old.spec:
             return old
-        if spec.cron != old.spec.cron:
-            self._check_new_line(spec.cron)
         settings = await self._run_as(replace(old, spec=spec), actor)
         if spec.dataset.output != old.spec.dataset.output:
             settings = replace(settings, earlier_writers=())

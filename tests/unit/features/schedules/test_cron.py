@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.schedules.core.cron import next_due_ms
+from idunno.features.schedules.core.cron import next_due_ms, step_note
 
 
 @pytest.mark.parametrize(
@@ -18,7 +18,7 @@ from idunno.features.schedules.core.cron import next_due_ms
         ("@midnight", "UTC", "01-01T00:00 01-02T00:00 01-03T00:00"),
         ("0 0 * * sat-sun,TUE", "UTC", "01-01T00:00 01-02T00:00 01-03T00:00 01-05T00:00 01-09T00:00"),
         ("0 0 * * SUN-SUN", "UTC", "01-01T00:00 01-03T00:00 01-10T00:00"),
-        pytest.param("*/90 * * * *", "UTC", "01-01T00:00 01-01T01:00 01-01T02:00", id="as it was stored"),
+        pytest.param("*/90 * * * *", "UTC", "01-01T00:00 01-01T01:00 01-01T02:00", id="long step"),
         ("0 2 * * MON", "Asia/Kolkata", "01-01T00:00 01-03T20:30 01-10T20:30"),
         pytest.param("30 2 * * *", "Europe/Berlin", "03-27T01:30 03-28T01:00 03-29T00:30", id="skipped"),
         pytest.param("0,30 2,3 * * *", "Europe/Berlin", "03-28T00:00 03-28T01:00 03-28T01:30", id="several skipped"),
@@ -53,3 +53,8 @@ def test_bad_cron_lines_are_refused(cron):
 def test_bad_zones_are_refused(zone):
     with pytest.raises(InvalidArgument, match="Europe/Berlin"):
         next_due_ms("@daily", zone, 0)
+
+
+def test_only_a_step_beyond_its_field_gets_a_note():
+    assert all(map(step_note, ["*/90 * * * *", "0 */36 * * *", "0 0 1-31/45 * *"]))
+    assert not any(map(step_note, ["*/60 * * * *", "0 */24 * * *", "@daily"]))

@@ -316,14 +316,3 @@ async def test_co_owner_cannot_use_the_locations_of_the_owner():
         assert (await cluster.add()).co_owners == []
         actions = [record.action for record in cluster.machine.audit.records() if record.actor == "bob"]
         assert actions == ["user.login", "schedule.pause", "schedule.change", "schedule.remove"]
-
-
-@pytest.mark.parametrize("cron", ["*/90 * * * *", "0 */36 * * *", "0 0 1-31/45 * *"])
-async def test_a_step_beyond_its_field_is_refused_unless_it_is_stored(cron, monkeypatch):
-    async with running() as cluster:
-        with pytest.raises(InvalidArgument, match="step"):
-            await cluster.add(cron)
-        with monkeypatch.context() as earlier_release:
-            earlier_release.setattr(service, "check_steps", lambda cron: None)
-            await cluster.add(cron)
-        assert (await cluster.add(cron, keep_all=True)).state == "idle"
