@@ -62,7 +62,7 @@ def join(folder: str, name: str) -> str:
         raise InvalidArgument(f"{name[:200]!r} has a control character, or is not UTF-8: use another name")
     segments = name.split("/")
     if not {"", ".", ".."}.isdisjoint(segments):
-        raise InvalidArgument(f"{name[:200]!r} has an empty part, `.` or `..`: write the plain path")
+        raise InvalidArgument(f"{(folder + name)[:200]!r} has an empty part, `.` or `..`: use a plain path")
     if ".idunno" in segments:
         raise InvalidArgument(f"{name[:200]!r} is reserved for the system: use a name outside .idunno/")
     return folder + name
