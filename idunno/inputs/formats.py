@@ -30,12 +30,12 @@ from idunno.inputs.common.rows import NoRows, Origin, Reader, base_of
 from idunno.inputs.common.values import as_read
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.legacy import readers
+from idunno.inputs.media import MediaColumn, for_cells
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.constants import Constant, inserted, set_apart
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.kept import NoNames
-from idunno.inputs.tables.media import MediaColumn, for_cells
 from idunno.inputs.tables.records import category_columns, head_of_text, infer_columns
 from idunno.inputs.tables.schemas import Reading
 from idunno.inputs.tables.sheets import Sheet

@@ -18,6 +18,8 @@ BATCH_ROWS: Final = 16_384
 BATCH_BYTES: Final = 16 * 1024 * 1024
 PAGE_BYTES: Final = 1024 * 1024
 """The usual limit of a page, and of a dictionary."""
+PAGE_VALUES: Final = 1024
+"""pyarrow checks that limit only after so many values, which may be images."""
 PAGES_BYTES_MAX: Final = 176 * 1024 * 1024
 """For all columns that are read at once."""
 SPILL_BYTES: Final = 1024 * 1024 * 1024
@@ -31,7 +33,9 @@ def batches_of_group(parquet: Any, number: int, columns: list[str], rows_max: in
     rows = max(1, min(rows_max, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
     pages_bytes = _pages_bytes(map(group.column, leaves_of(parquet, columns)))
     if pages_bytes <= PAGES_BYTES_MAX:
-        yield from parquet.iter_batches(rows, [number], columns, use_threads=False)
+        batches = parquet.iter_batches(rows, [number], columns, use_threads=False)
+        has_huge_pages = group.total_byte_size > 4 * BATCH_BYTES * max(1, group.num_rows // PAGE_VALUES)
+        yield from _releasing(batches) if has_huge_pages else batches
         return
     width = max(1, len(columns) * PAGES_BYTES_MAX // (2 * pages_bytes))
     slabs = [columns[at : at + width] for at in range(0, len(columns), width)]
@@ -42,6 +46,16 @@ def leaves_of(parquet: Any, columns: Iterable[str]) -> list[int]:
     """The positions of these columns' chunks in a row group."""
     names = set(columns)
     return [at for at, path in enumerate(parquet.reader.column_paths) if path[0] in names]
+
+
+def _releasing(batches: Iterator[Any]) -> Iterator[Any]:
+    """Return freed pages to the system before each batch. The allocator would keep several."""
+    import pyarrow
+
+    pyarrow.default_memory_pool().release_unused()
+    for batch in batches:
+        yield batch
+        pyarrow.default_memory_pool().release_unused()
 
 
 def _pages_bytes(chunks: Iterable[Any]) -> int:

@@ -14,8 +14,8 @@ from idunno.formats.members import from_tar, in_shards, is_input, media_of
 from idunno.inputs.common.record_file import PART_BYTES
 from idunno.inputs.common.rows import base_of
 from idunno.inputs.images.archives import Shard, tar_files
+from idunno.inputs.media import MediaColumn
 from idunno.inputs.tables.columnar import Columnar
-from idunno.inputs.tables.media import MediaColumn
 from idunno.ipc.control import FRAME_BYTES_MAX, Inspect
 from idunno.jobs.datasets.pieces import Layout, TextRange
 from idunno.models import options

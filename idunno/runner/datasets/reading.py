@@ -20,10 +20,10 @@ from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Layer, N
 from idunno.inputs.common.values import as_read
 from idunno.inputs.formats import open_by_content
 from idunno.inputs.images.archives import Shard
+from idunno.inputs.media import MediaColumn
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines
-from idunno.inputs.tables.media import MediaColumn
 from idunno.inputs.tables.typed import Typed
 from idunno.jobs.datasets.pieces import GROUPED, Piece, Referenced
 from idunno.models.columns import listed
@@ -161,7 +161,8 @@ class SplitReader(Layer):
     def _open(self) -> Reader:
         path, piece, signature, _ = self._arguments
         if piece.kind == "shards":
-            return Shard(path, piece.files[0][0], media_of(signature))
+            is_padding = piece.span is not None and piece.span.first == piece.span.last
+            return FileGroup(path, []) if is_padding else Shard(path, piece.files[0][0], media_of(signature))
         if piece.kind in GROUPED:
             return FileGroup(path, piece.files, as_text=piece.kind == "documents")
         try:

@@ -87,3 +87,16 @@ def test_ordinary_job_takes_a_file_or_a_frame(lake):
         lake.client.save_results(job, lake.folder / "scores.parquet")
         found = pd.read_parquet(lake.folder / "scores.parquet")
         assert found[["id", "output"]].fillna(-1).to_numpy().tolist() == [[7, 1], [8, -1], [9, 3]]
+
+
+def test_application_reads_paths_and_shards(lake):
+    lake.put("paths/a.png", png(3))
+    lake.put("paths/a.csv", {"id": [1, 2], "path": ["a.png", "gone.png"]})
+    lake.put("shards/a.tar", shard(range(5)))
+    for name in ("grey", "size"):
+        lake.deploy(name)
+    lake.client.set_application("both", ["mean:grey=1,size=1"])
+    lake.run("both", source="in/paths/", column="path", keep=["id"])
+    assert outputs(lake) == [(3 + len(png(3))) / 2, -1]
+    lake.run("both", source="in/shards/", output="members/", batch_size=2)
+    assert pd.read_parquet(lake.folder / "members")["file"].tolist() == [f"a.tar/{at}.png" for at in range(5)]

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.members import SHARD
+from idunno.inputs import media
 from idunno.inputs.common.rows import Budget, EncodedImage
 from idunno.inputs.formats import open_bytes, open_source
-from idunno.inputs.tables import media
 from idunno.models.options import Options
 from idunno.models.signature import BYTES, IMAGE, RULES, SPEECH, Signature, TensorSpec
 from idunno.runner.jobs.sources import read_chunks

@@ -30,6 +30,7 @@ from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.jobs.sources import read_chunks
 from idunno.worker.datasets import source as sources
 from idunno.worker.storage.scratch import Scratch
+from tests.support.samples.shards import png, shard
 
 SIGNATURE = Signature("python", (TensorSpec("x", "float64", (None, 2), 0, columns=("a", "b")),), ())
 OPTIONS = options.Options(keep=("id",))
@@ -75,6 +76,9 @@ class OneFile:
 def _read(path, piece):
     with closing(SplitReader(path, piece, SIGNATURE, OPTIONS)) as reader:
         for chunk in read_chunks(reader, range(reader.count()), Budget()):
+            if piece.kind == "shards":
+                yield from zip(chunk.ids, (row.content for row in chunk.rows), strict=True)
+                continue
             groups, _ = feeds(chunk, SIGNATURE)
             values = {
                 at: repr(row)
@@ -161,3 +165,13 @@ def test_long_footer_is_fetched_and_a_truncated_file_refused(tmp_path):
     assert [row[1] for row in asyncio.run(OneFile(tmp_path, "", content).rows(333))] == table["id"].to_pylist()
     with pytest.raises(InvalidArgument):
         asyncio.run(OneFile(tmp_path, "parquet", content[:-1]).rows())
+
+
+@pytest.mark.parametrize("window", [12_288, 12_800, 13_000, 13_824, 24_576, 10**6])
+def test_shard_is_divided_wherever_its_windows_end(tmp_path, monkeypatch, window):
+    monkeypatch.setattr(sources, "WINDOW_BYTES", window)
+    content = shard(range(12))
+    expected = [(f"t/{grey}.png", png(grey)) for grey in range(12)]
+    assert asyncio.run(OneFile(tmp_path, "shards", content).rows(2)) == expected
+    with pytest.raises(InvalidArgument, match="truncated"):
+        asyncio.run(OneFile(tmp_path, "shards", content[:40_000]).rows(2))
