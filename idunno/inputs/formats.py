@@ -312,7 +312,7 @@ def _open_delimited(source: _Input, file: IO[bytes]) -> Reader:
     want, added = source.want, list[Constant]()
     is_untyped = source.signature.inputs[0].type == JSON
     if want.constants:
-        header = want.header or next(filter(None, head_of_text(file)), [])
+        header = list(want.header) or next(filter(None, head_of_text(file)), [])
         want, added = set_apart(want, header, is_untyped=is_untyped)
     if is_untyped:
         want = infer_columns(head_of_text(file), want, source.signature)

@@ -288,7 +288,7 @@ class Jobs(Base):
             return Job(self, await datasets.start(self, spec))
         datasets.refuse_options(dataset)
         kept_ms = 0 if retain is None else age_ms(retain)
-        if names := options.checked_names(names):
+        if header := options.checked_names(names):
             await self._check_upgraded(8, "--names")
         if kept_ms:
             await self._check_upgraded(7, "a job's own retention")
@@ -296,7 +296,7 @@ class Jobs(Base):
         kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
         if kept and keep_all:
             raise InvalidArgument("give either the columns to keep, or keep all")
-        chosen = Options(dict(params or {}), column, kept, keep_all, columnar or keep_all or bool(kept), names=names)
+        chosen = Options(dict(params or {}), column, kept, keep_all, columnar or keep_all or bool(kept), names=header)
         options.decode(options.encode(chosen))  # before the upload
         stored = stored_name(data)
         source: Path | Source | None = source_of(data, query=query, progress=received)

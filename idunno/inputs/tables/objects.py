@@ -71,7 +71,7 @@ class Objects:
         self.kept = tuple(self._fields[index] for index in kept_columns(self._fields, want).values())
         if want.keep_all and not want.names:  # a late field must not shift the model's columns
             self._fields = tuple(names)
-        self.note = f"no row has {listed(self.absent)}: read as null" if self.absent else ""
+        self.note = "; ".join(f"the field {name} is null in all rows of a file or split" for name in self.absent)
         self.keys: tuple[str, ...] = self._inputs
         """The fields that the model gets, in its order."""
         if self._is_raw:
@@ -177,7 +177,8 @@ def _other_fields(
         lacking.pop(bare_name(name), None)
     late: dict[str, None] = {}
     for name in later if lacking or want.keep_all else ():
-        if name not in head and name not in late and (lacking.pop(bare_name(name), None) or want.keep_all):
+        if name not in head and name not in late and (want.keep_all or bare_name(name) in lacking):
+            lacking.pop(bare_name(name), None)
             late[name] = None
             if not lacking and not want.keep_all:
                 break

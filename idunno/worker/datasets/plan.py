@@ -85,7 +85,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
-        if types.has_header is None and inputs.kind == "csv":
+        if types.has_header is None and inputs.kind == "csv" and inputs.files:
             sampled, _ = await _sample(run, source, inputs, last, run_sample)
             types = replace(types, has_header=sampled.types.has_header)
     elif last is not None and not inputs.files:  # a Delta table has lost all its rows
