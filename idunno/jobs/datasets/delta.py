@@ -53,7 +53,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     files: list[LiveFile]
     keys: dict[str, str]  # each with its type, as in TypedText
     schema: bytes
-    columns: str  # a hash of the names, sources and types of those that the job reads
+    columns: dict[str, bool]  # by a hash of its name, source and type: whether the job reads it
 
 
 class StoredFile(msgspec.Struct, frozen=True, gc=False):
@@ -82,7 +82,22 @@ class DeltaInput(NamedTuple):
     schema: bytes
     files: dict[str, DataFile]  # by the input's name
     keys: Mapping[str, str] = {}
-    columns: str = ""
+    columns: Mapping[str, bool] = {}
+
+
+class ColumnHistory(msgspec.Struct, frozen=True):
+    """The hashes of an input's columns, which a commit can change without touching a file."""
+
+    epoch: int = 0  # an option of the parts, so all are scored again when it grows
+    read: frozenset[str] = frozenset()
+    dropped: frozenset[str] = frozenset()
+
+    def after(self, columns: Mapping[str, bool]) -> ColumnHistory:
+        """A new column is null in all old files, unless RESTORE has brought it back."""
+        read = frozenset(column for column, is_read in columns.items() if is_read)
+        if self.read <= columns.keys() and self.dropped.isdisjoint(read):
+            return ColumnHistory(self.epoch, self.read | read, self.dropped)
+        return ColumnHistory(self.epoch + 1, read, (self.dropped | self.read).difference(columns))
 
 
 class TablePart(msgspec.Struct, frozen=True, gc=False):
@@ -171,8 +186,13 @@ def input_names(snapshot: Snapshot) -> list[str]:
     ]
 
 
-def _folder(keys: Iterable[str], values: Sequence[str | None]) -> str:
-    return "".join(f"{_escape(key)}={_escape(value or NULL)}/" for key, value in zip(keys, values, strict=True))
+def _folder(keys: Mapping[str, str], values: Sequence[str | None]) -> str:
+    """Timestamps are spelt as Spark does, and as users write them in `--where`."""
+    folder = ""
+    for (key, kind), value in zip(keys.items(), values, strict=True):
+        text = value.removesuffix("Z").removesuffix(".000000") if value and "timestamp" in kind else value
+        folder += f"{_escape(key)}={_escape(text or NULL)}/"
+    return folder
 
 
 def _escape(text: str) -> str:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.jobs import urls
-from idunno.jobs.datasets.delta import LOG_FILE
+from idunno.jobs.datasets.delta import LOG_FILE, ColumnHistory
 from idunno.jobs.datasets.notes import Note
 from idunno.jobs.datasets.pieces import Natural, Span, Types
 from idunno.jobs.datasets.sizing import RowCost
@@ -64,6 +64,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     is_fixed: bool = False  # a part was written with these types
     first_kept: bytes | None = None  # `types.kept` before it grew; None: the run had the rules of 0.4.0
     cost: RowCost
+    delta_columns: ColumnHistory | None = None  # of an input that is a Delta table
     removed: list[str] = []  # parts that were deleted; a frozen worker may yet write them again
     notes: dict[str, Note] = {}  # an example of each cause that a part names
     parts: list[Part] = []

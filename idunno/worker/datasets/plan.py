@@ -24,7 +24,7 @@ from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import keys, outcome
 from idunno.jobs.datasets import manifest as manifests
-from idunno.jobs.datasets.delta import has_log
+from idunno.jobs.datasets.delta import ColumnHistory, has_log
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import GROUPED, WITHOUT_COLUMNS, Layout
@@ -80,8 +80,10 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         last = await offload(partial(keys.with_null_folders_pending, last, rules))
     model = _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
+    columns = None
     if inputs.delta is not None:
-        options["delta_columns"] = inputs.delta.columns
+        columns = ((last.delta_columns if last else None) or ColumnHistory()).after(inputs.delta.columns)
+        options["delta_columns"] = columns.epoch
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
@@ -109,6 +111,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         is_fixed=is_fixed,
         first_kept=first_kept if is_upgraded else None,
         cost=cost,
+        delta_columns=columns,
         removed=last.removed if last else [],
         notes=last.notes if last else {},
         parts=last.parts if last else [],

@@ -130,7 +130,7 @@ def _snapshot(table: Any, request: OpenLog) -> Snapshot:
         _live_files(table),
         {key: _KEY_TYPES.get(kind, kind) for key, kind in keys.items()},
         schema.serialize().to_pybytes(),
-        short_hash([_identity(field, mapping) for field in _read_fields(schema, request)]),
+        _columns(schema, request),
     )
 
 
@@ -145,17 +145,18 @@ def _live_files(table: Any) -> list[LiveFile]:
     return [LiveFile(unquote(path), size, values, vector and vector_of(vector)) for path, size, vector, *values in rows]
 
 
-def _read_fields(schema: Any, request: OpenLog) -> list[Any]:
-    """The columns that can affect the results: all, unless the models and `--keep` name theirs."""
+def _columns(schema: Any, request: OpenLog) -> dict[str, bool]:
+    """As in Snapshot. The whole row counts as one more column, for models that name none."""
     chosen, present = options.decode(request.options), set(map(fold_name, schema.names))
-    names = set(map(fold_name, chosen.keep))
+    names, takes_all = set(present if chosen.keep_all else map(fold_name, chosen.keep)), False
     for signature in (as_read(one) for one in request.readers if one is not None):
-        own = set(map(fold_name, column_spec(signature, chosen).names))
-        takes_all = takes_raw(signature) and not (takes_frame(signature) or chosen.column)
-        if chosen.keep_all or takes_all or not own or not own <= present:
-            return list(schema)
+        spec = column_spec(signature, chosen)
+        own = set(map(fold_name, spec.names or (() if takes_raw(signature) else spec.inputs)))
+        takes_dicts = takes_raw(signature) and not (takes_frame(signature) or chosen.column)
+        takes_all |= takes_dicts or not own or not own <= present
         names |= own
-    return [field for field in schema if fold_name(field.name) in names]
+    columns = {short_hash(_identity(one, schema.metadata[MAPPING])): fold_name(one.name) in names for one in schema}
+    return columns | {short_hash(list(columns)): takes_all}
 
 
 def _identity(field: Any, mapping: bytes) -> list[object]:
