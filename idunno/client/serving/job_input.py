@@ -96,6 +96,8 @@ def _check_images(folder: Path, paths: Sequence[Path]) -> None:
         return
     if any(kind is None and _kind_inside(path) == "image" for path, kind in kinds):
         return
+    if (folder / "_delta_log").is_dir():
+        raise InvalidArgument(f"{folder} is a Delta table, which needs a dataset job: see `idunno docs delta-lake`")
     inputs = [path for path, kind in kinds if kind is not None]
     if not inputs:
         raise InvalidArgument(

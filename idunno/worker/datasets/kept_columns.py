@@ -36,7 +36,9 @@ async def with_kept_columns(
     is_new: bool,
 ) -> tuple[RunPlan, str]:
     """The plan with those columns, and a note. `layouts`: of the files opened so far."""
-    if not (spec.keep or spec.keep_all) or inputs.delta or inputs.kind not in TABLE_KINDS:
+    if not (spec.keep or spec.keep_all) or inputs.kind not in TABLE_KINDS:
+        return plan, ""
+    if inputs.delta and (is_new or not spec.keep_all):  # all its files show the same columns
         return plan, ""
     files = list(dict.fromkeys(split.inputs[0] for split in plan.splits if not split.error))
     found = {name: layout.kept for name, layout in layouts.items() if isinstance(layout, Layout)}
@@ -49,7 +51,7 @@ async def with_kept_columns(
 
     if unopened := [file for file in files if file.name not in found]:
         chosen = _within_budget(unopened, failed, has_footers=inputs.kind == "parquet")
-        await for_each(list(islice(chosen, None if spec.keep_all else TABLES)), look, TABLES)
+        await for_each(list(islice(chosen, None if spec.keep_all and not inputs.delta else TABLES)), look, TABLES)
     schemas = list(dict.fromkeys(schema for file in files for schema in found.get(file.name, ())))
     if not schemas:
         return plan, ""

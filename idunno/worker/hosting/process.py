@@ -113,7 +113,9 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Ready, Loaded, Surveyed, RowCount, TaskResult, Inspected, Sampled, Direction, Answered, Replayed)
+A = TypeVar(
+    "A", Ready, Loaded, Surveyed, RowCount, TaskResult, Inspected, LogOpened, Sampled, Direction, Answered, Replayed
+)
 
 
 class ChildFactory:

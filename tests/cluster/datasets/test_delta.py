@@ -58,7 +58,7 @@ def test_each_run_scores_what_changed_in_one_commit(lake):
 
 def test_partitions_keep_their_types(lake):
     values = ["007", "../a b%2F:ö", False, date(2026, 1, 2), Decimal("1.50"), 2.5, datetime(2026, 1, 2, 3, tzinfo=UTC)]
-    keys = {f"k{at}": [value, None] for at, value in enumerate([*values, values[-1].replace(tzinfo=None)])}
+    keys = {f"k{at}": [value, None] for at, value in enumerate([*values, values[-1].replace(tzinfo=None), b"ab"])}
     append(lake, {"x": [1, 2], **keys}, partition_by=list(keys))
     assert lake.run(output="some/", where=["k6=2026-01-02 03:00:00", "k2=false"]).scored == 1
     check_copy(lake)
@@ -132,7 +132,7 @@ def test_mapped_columns_follow_the_log(lake, mapping):
     }
 
 
-def test_added_column_is_null_in_old_files_and_costs_nothing_unless_it_is_read(lake):
+def test_added_column_is_null_in_old_files_which_are_not_scored_again(lake):
     for name in ("x", "w"):
         (model := lake.folder / name).mkdir()
         (model / "model.py").write_text(

@@ -178,7 +178,7 @@ def test_thirty_nights(lake, model, kind, format, seed):
         report, rows = lake.run("nightly", **options), read(lake.input, kind)
         assert_scored(rows, read(lake.output, format), model)
         assert cause is None or cause in f"{lake.info.note} {report}"
-        if isinstance(source, Files):
+        if isinstance(source, Files) or change in Source.changes(source):
             assert report.scored <= 1  # history is not scored again
         if isinstance(source, Files) and night % 10 == 9:
             path = source.some_file()

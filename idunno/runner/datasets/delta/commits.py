@@ -119,7 +119,7 @@ def _removes(table: Any, live: Sequence[LiveFile], staying: Set[str], now_ms: in
             values = {key.name: _log_value(text, key.type) for key, text in zip(keys, file.partition, strict=True)}
             yield {
                 "path": action["path"],
-                "deletionVector": action.get("deletion_vector"),
+                **({"deletionVector": action["deletion_vector"]} if file.vector else {}),
                 "partitionValues": values,
                 "size": file.size,
                 "deletionTimestamp": now_ms,
