@@ -289,7 +289,7 @@ class Jobs(Base):
         datasets.refuse_options(dataset)
         kept_ms = 0 if retain is None else age_ms(retain)
         if header := options.checked_names(names):
-            await self._check_upgraded(8, "--names")
+            await self._check_upgraded(8, "naming the columns of an input")
         if kept_ms:
             await self._check_upgraded(7, "a job's own retention")
         deadline = self._deadline(TRANSFER_S)

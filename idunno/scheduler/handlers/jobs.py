@@ -256,7 +256,7 @@ def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
     needs them, InvalidArgument."""
     chosen = options.decode(encoded)
     if chosen.names:
-        machine.roster.require_version(8, "--names")
+        machine.roster.require_version(8, "naming the columns of an input")
     if machine.roster.machine_version >= 6:
         return encoded
     if msgspec.structs.replace(chosen, columnar=False) != options.NO_OPTIONS:
