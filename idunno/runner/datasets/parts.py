@@ -152,7 +152,7 @@ class PartEncoder:
     def _check_droppable(self, name: str, column: pa.ChunkedArray) -> None:
         """Raises InvalidArgument if the part would lose values without this column."""
         values = [value for key, value in self._scoring.piece.partition.items() if key.casefold() == name.casefold()]
-        if values and not repeats_key(column, values[0]):
+        if values and not self._scoring.piece.delta_schema and not repeats_key(column, values[0]):
             raise InvalidArgument(
                 f"its column {name!r} has other values than its folder: rename one of them, or leave it out of --keep"
             )

@@ -121,9 +121,10 @@ def test_mapped_columns_follow_the_log(lake, mapping):
     commit(lake.input, protocol("columnMapping", "typeWidening"), first, add(lake.input, "Xy/a.parquet", table))
     lake.run(format="delta", keep_all=True)
     assert scores(lake) == [2, 4]
-    swapped = field("w", "long", 1), field("x", "long", 2), nested(field("b", "string", 5)), field("new", "date", 6)
+    swapped = field("w", "long", 1), field("x", "long", 2), nested(field("b", "string", 5)), field("new", "double", 6)
     commit(lake.input, metadata(*swapped, mapping=mapping))
     lake.run(format="delta", keep_all=True)
+    assert query(lake.output)["new"].type == pa.float64()
     assert query(lake.output, "select w, n, new, y from t").to_pydict() == {
         "w": [1, 2],
         "n": [[[("p", {"a": 5, "b": None}), ("q", None)], None], None],
