@@ -132,7 +132,7 @@ ONE = parquet(x=[1])
         ({"a.parquet": parquet(x=[2**53 + 1]), "b.parquet": parquet(x=[0.5])}, "a.parquet cannot be read"),
         ({"a.parquet": ONE, "b.parquet": ONE[:-9]}, "b.parquet cannot be read"),
         ({"a.parquet": ONE, "b.csv": "x\n1\n"}, "several formats"),
-        ({"a.parquet": ONE, "README": "text"}, "README is not an input"),
+        ({"a.parquet": ONE, "notes": "text"}, "notes is not an input"),
         ({"k=1/a.parquet": ONE, "b.parquet": ONE}, "name different columns"),
         ({"a.parquet": ONE, "_delta_log/0.json": "{}"}, "Delta Lake"),
         ({"a.parquet": ONE, "_temporary/0/b.parquet": ONE}, "still being written"),
