@@ -64,7 +64,7 @@ def failed_files(manifest: Manifest) -> dict[str, str]:
 def obsolete_parts(manifest: Manifest, selection: Selection, *, delete: bool) -> list[Part]:
     """`delete`: also those whose inputs are gone. Partitions outside `--where` stay."""
     obsolete = (part for part in manifest.parts if (delete if part.is_orphan else part.state == "superseded"))
-    return [part for part in obsolete if selection.reaches(part.name)]
+    return [part for part in obsolete if selection.reaches(part)]
 
 
 def without(manifest: Manifest, deleted: Collection[Part]) -> Manifest:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import count, islice, pairwise
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -69,6 +69,11 @@ class Planner:
         tables = () if self._is_grouped or spec.per_file else self._with_later_rows()
         has_footer = inputs.kind == "parquet"
         self.to_divide = [file for file, later in tables if self._sizer.divides(file, later, has_footer=has_footer)]
+
+    def to_score(self) -> list[Entry]:
+        """The files that lack current results."""
+        again = (file for part in self._reused if part.state == "pending" for file in part.inputs)
+        return [*self._new, *dict.fromkeys(again)]
 
     def plan(self, layouts: Mapping[str, Layout | str]) -> RunPlan:
         """`layouts`: of each file in `to_divide`, or why it has none. Raises InvalidArgument."""
@@ -227,16 +232,25 @@ class Planner:
         )
 
 
+def changed_options(before: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
+    """The options that keep earlier parts from staying beside new ones. The input may change its
+    columns, and a key that had only missing values may get a type."""
+    changed = {name for name in {*before, *now} if before.get(name) != now.get(name)}
+    if isinstance(keys := before.get("hive_keys"), list) and keys == [
+        key if key in keys else f"{key.rpartition(': ')[0]}: " for key in now["hive_keys"]
+    ]:
+        changed.discard("hive_keys")
+    return sorted(changed - {"delta_columns"})
+
+
 def check_history(spec: DatasetSpec, last: Manifest, manifest: Manifest) -> str:
     """A note on the parts that `--where` leaves alone. Raises InvalidArgument if those, or the ones
     that `--keep-history` leaves, would not form one table with this run's."""
     selection, done = Selection(spec), [part for part in last.parts if part.state == "done"]
-    outside = sum(not selection.reaches(part.name) for part in done)
+    outside = sum(not selection.reaches(part) for part in done)
     if outside or (done and spec.keep_history and not spec.all):
         advice = f"choose another output, or score everything again with --all{', without --where' if outside else ''}"
-        if changed := sorted(
-            name for name in last.options | manifest.options if last.options.get(name) != manifest.options.get(name)
-        ):
+        if changed := changed_options(last.options, manifest.options):
             raise InvalidArgument(f"the earlier results were made with other options ({', '.join(changed)}): {advice}")
         if msgspec.json.encode(last.types.outputs) != msgspec.json.encode(manifest.types.outputs):
             raise InvalidArgument(

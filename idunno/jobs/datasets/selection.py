@@ -6,11 +6,14 @@ import fnmatch
 import operator
 import re
 from collections.abc import Collection, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.table_parts import folder_values, natural_order
+from idunno.jobs.datasets.manifest import Part
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.columns import listed
 
@@ -34,9 +37,11 @@ class Condition(NamedTuple):
         if self.sign not in _ORDERS:
             is_listed = value is not None and any(_are_equal(value, wanted) for wanted in self.values)
             return is_listed != (self.sign == "!=")
-        if value is None:
+        if value is None or value == "NULL":  # as DuckDB writes it
             return False
         compare, bound = _ORDERS[self.sign], self.values[0]
+        if times := _as_times(value, bound):
+            return bool(compare(*times))
         if bool(_NUMBER.fullmatch(value)) != bool(_NUMBER.fullmatch(bound)):
             raise InvalidArgument(
                 f"--where cannot compare {self.key}={value[:80]} with {bound[:80]}, since only one is a number: "
@@ -47,10 +52,20 @@ class Condition(NamedTuple):
         return bool(compare(natural_order(value)[0], natural_order(bound)[0]))
 
 
+def _as_times(*texts: str) -> list[datetime]:
+    """The texts as instants, if they all are, and one has a time of day. The default zone is UTC."""
+    with suppress(ValueError):
+        if any(":" in text for text in texts):
+            return [time.replace(tzinfo=time.tzinfo or UTC) for time in map(datetime.fromisoformat, texts)]
+    return []
+
+
 def _are_equal(value: str, wanted: str) -> bool:
     """`month=1` finds the folder `month=01`, but `shop=007` does not find `shop=7`."""
     if _NUMBER.fullmatch(value) and _NUMBER.fullmatch(wanted) and not _PADDED.fullmatch(wanted):
         return Decimal(value) == Decimal(wanted)
+    if times := _as_times(value, wanted):
+        return times[0] == times[1]
     return value == wanted or value.lower() == wanted.lower() in ("true", "false")
 
 
@@ -95,13 +110,13 @@ class Selection:
         return any(_matches(name, pattern) for pattern in self._exclude)
 
     def covers(self, name: str) -> bool:
-        """Whether the KEY=VALUE folders of an input or a part pass `--where`."""
+        """Whether the KEY=VALUE folders of an input pass `--where`."""
         partition = folder_values(name) if self._conditions else {}
         return all(one.holds(partition[one.key]) for one in self._conditions if one.key in partition)
 
-    def reaches(self, part: str) -> bool:
-        """Whether a run may delete this part of the output."""
-        return self.excludes(part) or self.covers(part)
+    def reaches(self, part: Part) -> bool:
+        """Whether a run may delete or publish this part of the output."""
+        return all(self.excludes(file.name) or self.covers(file.name) for file in part.inputs)
 
     def check_keys(self, keys: Collection[str]) -> None:
         """Raises InvalidArgument for a condition on something else than these partition keys."""

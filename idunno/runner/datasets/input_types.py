@@ -122,10 +122,10 @@ def as_given(column: Column, kind: str) -> Column:
 
 
 def _check_frame(reader: SplitReader, own: Sequence[Any], fixed: Sequence[Any], given: Container[str]) -> None:
-    """A file may lack the columns in `--schema`. With `--keep-all`, it may have more named ones."""
+    """A file may lack the columns in `--schema`. It may have more named ones."""
     lacking, extra = set(fixed) - set(own), set(own) - set(fixed)
     gaps = {name for name in lacking if name in given or has_optional_columns(reader)}
-    added = {name for name in extra if reader.keeps_all and isinstance(name, str) and not lacking}
+    added = {name for name in extra if isinstance(name, str) and lacking == gaps}
     check_columns(extra - added, lacking - gaps, is_frame=True)
     note_gaps(reader, sorted(map(str, gaps)))
     if added:

@@ -140,7 +140,7 @@ class SplitReader(Layer):
 
     def __init__(self, path: str, piece: Piece, signature: Signature, options: Options) -> None:
         """Raises InvalidArgument."""
-        self.piece, self.keeps_all = piece, options.keep_all
+        self.piece = piece
         self._arguments = path, piece, signature, options
         self._is_positional = piece.kind not in GROUPED and not (
             takes_raw(signature) or column_spec(signature, options).names

@@ -66,7 +66,9 @@ async def check_gone(run: Run, names: Set[str]) -> None:
     listing = await list_input(run.store, run.spec.input, run.scratch)
     if has_log(listing.files):  # a snapshot, unlike a listing, is never incomplete
         return
-    inputs = await run.runs.offload(lambda: select_inputs(listing, run.signature, run.selection))
+    inputs = await run.runs.offload(
+        lambda: select_inputs(listing, run.signature, run.selection, has_media_column=run.has_media_column)
+    )
     if (back := next((file.name for file in inputs.files if file.name in names), None)) is not None:
         raise InvalidArgument(f"{back} was missing from the input, and is back: nothing was deleted; run again")
 

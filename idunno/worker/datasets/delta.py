@@ -128,12 +128,13 @@ def _overwrites(run: Run) -> bool:
 
 
 def _change(run: Run, manifest: Manifest, output: Mapping[str, Entry]) -> Change:
-    """An input outside `--where` that an earlier run has not finished keeps what the table has."""
+    """Unfinished inputs and those outside `--where` keep what the table has, since their newest
+    parts may be those of a failed run."""
     unfinished = {file.name for part in manifest.parts if part.state == "pending" for file in part.inputs}
     keys = dict(key.rsplit(": ", 1) for key in manifest.options["hive_keys"])
     change = Change(_overwrites(run), run.record.job, keys)
     for part in manifest.parts:
-        if any(file.name in unfinished for file in part.inputs):
+        if not run.selection.reaches(part) or any(file.name in unfinished for file in part.inputs):
             change.untouched.append(part.name)
         elif part.state == "done":
             change.parts.append(TablePart(part.name, output[part.name].size, part.rows, part.partition or {}))

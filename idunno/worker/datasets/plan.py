@@ -28,7 +28,7 @@ from idunno.jobs.datasets.delta import ColumnHistory, has_log
 from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import GROUPED, WITHOUT_COLUMNS, Layout
-from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, check_history
+from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, changed_options, check_history
 from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost, RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
@@ -84,22 +84,23 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     if inputs.delta is not None:
         columns = ((last.delta_columns if last else None) or ColumnHistory()).after(inputs.delta.columns)
         options["delta_columns"] = columns.epoch
+    due = await _without_history(run, inputs, last, output)
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
         if types.has_header is None and inputs.kind == "csv" and inputs.files:
             sampled, _ = await _sample(run, source, inputs, last, run_sample)
             types = replace(types, has_header=sampled.types.has_header)
-    elif last is not None and not inputs.files:  # a Delta table has lost all its rows
+    elif last is not None and not due.files:  # nothing is new, or a Delta table has lost all its rows
         types, cost, note = last.types, last.cost, ""
         is_fixed = False
     else:
-        sampled, cost = await _sample(run, source, inputs, last, run_sample)
+        sampled, cost = await _sample(run, source, due, last, run_sample)
         types, note = sampled.types, sampled.note
         is_fixed = False
     first_kept, is_new = types.kept, True
     parts_stay = is_fixed or (has_parts and not spec.all and (spec.keep_history or spec.where))
-    if last is not None and last.options == options and parts_stay:
+    if last is not None and parts_stay and not changed_options(last.options, options):
         types, first_kept, is_new = replace(types, kept=last.types.kept), last.first_kept or last.types.kept, False
     manifest = Manifest(
         input=spec.input.removesuffix("/"),
@@ -183,6 +184,14 @@ def _warm_up(run: Run, inputs: Inputs, splits: int) -> None:
         reads_footers = inputs.kind in ("", "parquet") and any(file.size > SMALL_BYTES for file in inputs.files)
         reads_footers |= run.has_media_column
         run.runs.warm_up(nodes, WarmUp(run.record.job, splits // len(nodes), reads_footers))
+
+
+async def _without_history(run: Run, inputs: Inputs, last: Manifest | None, output: Mapping[str, Entry]) -> Inputs:
+    """The inputs to sample. A new version need not be able to read what `--keep-history` leaves."""
+    if last is None or not run.spec.keep_history:
+        return inputs
+    planner = await run.runs.offload(partial(Planner, run.spec, inputs, last, output, _capacity(run)))
+    return inputs._replace(files=[file for file in planner.to_score() if folder_of(file.name) not in inputs.misfits])
 
 
 def _failed(last: Manifest | None) -> set[str]:

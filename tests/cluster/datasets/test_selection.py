@@ -3,6 +3,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from deltalake import DeltaTable
 
 pytestmark = pytest.mark.cluster
 
@@ -37,12 +38,34 @@ def test_history_stays_with_the_version_that_scored_it(lake):
     lake.deploy("double")
     assert lake.run(keep_history=True).scored == 0
     lake.put("b.csv", {"x": [2]})
+    lake.run("inverse", keep_history=True, state="failed")
     assert lake.run(keep_history=True).scored == 1
     lake.run(keep_history=True, keep="x", state="failed")
-    lake.run("inverse", keep_history=True, state="failed")
     assert list(lake.table().model_version) == [version, version + 1]
     assert lake.run().scored == 1
     assert set(lake.table().model_version) == {version + 1}
+
+
+def test_history_may_lack_new_features_and_key_values(lake):
+    lake.put("k=NULL/a.csv", {"x": [1]})
+    lake.run("inverse", keep_history=True)
+    assert lake.run("named", keep_history=True).scored == 0
+    lake.put("k=1/a.csv", {"x": [1], "z": [2]})
+    assert lake.run("named", keep_history=True).scored == 1
+
+
+def test_exclude_does_not_match_the_names_of_parts(lake):
+    for day in (1, 2):
+        lake.put(f"day={day}/a.csv", {"x": [day]})
+        assert lake.run(exclude="*.parquet", where=f"day={day}").deleted == 0
+
+
+def test_where_does_not_publish_the_parts_of_a_failed_run(lake):
+    options = {"format": "delta", "max_errors": 0}
+    for day, xs, state in ((1, [1], "success"), (2, [1, 0], "failed"), (3, [1], "success")):
+        lake.put(f"day={day}/a.parquet", {"x": xs})
+        lake.run("inverse", where=f"day={day}", state=state, **options)
+    assert sorted(one["day"] for one in DeltaTable(lake.output).partitions()) == ["1", "3"]
 
 
 def test_only_committed_parts_are_scored(lake):

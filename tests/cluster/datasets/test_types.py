@@ -144,10 +144,20 @@ def test_whole_floats_fit_integers(lake, suffix):
 def test_files_may_lack_a_feature_that_schema_names(lake, suffix, model, outputs):
     lake.put(f"1.{suffix}", {"x": [1], "id": ["a"]})
     lake.put(f"2.{suffix}", {"x": [1], "z": [2], "id": ["b"]})
+    lake.put(f"3.{suffix}", {"x": [1], "z": [2], "id": ["c"]})
     (error,) = errors(lake.run(model, keep=["id"], state="failed")).values()
     assert "--schema z=" in error
     assert "z is null" in str(lake.run(model, keep=["id"], schema={"z": "float64"}).notes)
-    assert column(lake, "output") == outputs
+    assert column(lake, "output")[:2] == outputs
+
+
+@each_format
+def test_an_added_column_reaches_a_model_that_takes_any(lake, suffix):
+    lake.put(f"1.{suffix}", {"x": [1]})
+    lake.run()
+    lake.put(f"2.{suffix}", {"x": [1], "z": [5]})
+    assert "gets z" in str(lake.run().notes)
+    assert column(lake, "y") == [2, 7]
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "csv"])
