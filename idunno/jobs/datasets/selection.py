@@ -53,7 +53,7 @@ class Condition(NamedTuple):
 
 
 def _as_times(*texts: str) -> list[datetime]:
-    """The texts as instants, if they all are, and one has a time of day. The default zone is UTC."""
+    """The texts as instants, if all are and one has a time of day. The default zone is UTC."""
     with suppress(ValueError):
         if any(":" in text for text in texts):
             return [time.replace(tzinfo=time.tzinfo or UTC) for time in map(datetime.fromisoformat, texts)]

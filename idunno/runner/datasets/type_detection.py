@@ -57,7 +57,7 @@ def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple
         positional=Counter(reader.positional for reader in readers).most_common(1)[0][0],
         stored=stored.serialize().to_pybytes(),
         frame=tuple(frame),
-        has_header=any(reader.has_header for reader in readers),
+        has_header={reader.has_header for reader in readers} - {None} != {False},
         kept=pa.schema(map(portable, kept_schema)).serialize().to_pybytes(),
     )
     return types, list(frame.values())
