@@ -51,7 +51,7 @@ class KeyRules(NamedTuple):
     is_upgraded: bool  # else a worker of 0.4.0 may run any step, and knows only numbers and text
 
     def declared(self, key: str) -> str | None:
-        return self.named.get(_folded(key))
+        return self.named.get(folded(key))
 
     def fixed(self, key: str) -> str:
         """The type that earlier runs gave the key; "" if none did, or if `--schema` has changed."""
@@ -94,12 +94,12 @@ def named_columns(spec: DatasetSpec, signatures: Iterable[Signature | None]) -> 
         types |= {column.name: column.type for column in signature.schema}
     others = {TEXT: "string", "bool": "bool"}
     return {
-        _folded(str(name)): NUMBER if kind.startswith(("int", "uint", "float")) else others.get(kind, "")
+        folded(str(name)): NUMBER if kind.startswith(("int", "uint", "float")) else others.get(kind, "")
         for name, kind in types.items()
     }
 
 
-def _folded(name: str) -> str:
+def folded(name: str) -> str:
     return "".join(filter(str.isalnum, name.casefold()))
 
 
@@ -142,11 +142,11 @@ def with_key_types(inputs: Inputs, rules: KeyRules) -> Inputs:
 
 def with_null_folders_pending(last: Manifest, rules: KeyRules) -> Manifest:
     """0.4.0 gave the model the word NULL, so those of its parts are wrong."""
-    read = {*rules.named, *(_folded(str(column.name)) for column in last.types.frame)}
+    read = {*rules.named, *(folded(str(column.name)) for column in last.types.frame)}
 
     def is_wrong(part: Part) -> bool:
         values = folder_values(part.name) if part.state == "done" and f"={NULL}/" in part.name else {}
-        return any(text and rules.is_missing(key, text) for key, text in values.items() if _folded(key) in read)
+        return any(text and rules.is_missing(key, text) for key, text in values.items() if folded(key) in read)
 
     return replace(last, parts=[replace(part, state="pending") if is_wrong(part) else part for part in last.parts])
 

@@ -14,6 +14,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.formats.table_parts import TypedText, Value
 from idunno.jobs.datasets.delta import RUN_TAG
 from idunno.jobs.datasets.inputs import Inputs, folder_of
+from idunno.jobs.datasets.keys import folded
 from idunno.jobs.datasets.manifest import Manifest, Part, part_name
 from idunno.jobs.datasets.outcome import first_of, obsolete_parts
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Span
@@ -233,14 +234,21 @@ class Planner:
 
 
 def changed_options(before: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
-    """The options that keep earlier parts from staying beside new ones. The input may change its
-    columns, and a key that had only missing values may get a type."""
-    changed = {name for name in {*before, *now} if before.get(name) != now.get(name)}
-    if isinstance(keys := before.get("hive_keys"), list) and keys == [
-        key if key in keys else f"{key.rpartition(': ')[0]}: " for key in now["hive_keys"]
-    ]:
-        changed.discard("hive_keys")
-    return sorted(changed - {"delta_columns"})
+    """The options that keep earlier parts from staying beside new ones. Types that only the model
+    sees may change, as many errors advise."""
+    before, now = _of_table(before), _of_table(now)
+    return sorted(name for name in before | now if before.get(name) != now.get(name))
+
+
+def _of_table(options: Mapping[str, Any]) -> dict[str, Any]:
+    shown = {**options, "delta_columns": None}
+    match options:
+        case {"hive_keys": list(typed), "schema": dict(schema), "keep": list(keep), "keep_all": keep_all}:
+            keys = sorted(str(key).rpartition(": ")[0] for key in typed)
+            kept = {folded(str(name)) for name in (schema if keep_all else keep) if name not in keys}
+            shown["schema"] = {name: kind for name, kind in schema.items() if folded(name) in kept}
+            shown["hive_keys"] = typed if options.get("format") == "delta" else keys
+    return shown
 
 
 def check_history(spec: DatasetSpec, last: Manifest, manifest: Manifest) -> str:

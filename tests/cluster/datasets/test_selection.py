@@ -54,6 +54,17 @@ def test_history_may_lack_new_features_and_key_values(lake):
     assert lake.run("named", keep_history=True).scored == 1
 
 
+def test_history_survives_the_advice_to_give_types(lake):
+    options = {"keep_history": True, "keep": "id"}
+    lake.put("k=1/a.csv", {"id": [1], "x": [1]})
+    lake.run("cells", **options)
+    lake.put("k=b/a.csv", {"id": [2], "x": [1.5]})
+    lake.run("cells", state="failed", **options)
+    schema = {"k": "string", "x": "float64"}
+    assert lake.run("cells", schema=schema, **options).scored == 1
+    lake.run("cells", schema=schema | {"id": "int64"}, state="failed", **options)
+
+
 def test_exclude_does_not_match_the_names_of_parts(lake):
     for day in (1, 2):
         lake.put(f"day={day}/a.csv", {"x": [day]})
