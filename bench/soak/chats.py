@@ -38,11 +38,8 @@ class Chat(Load):
     def delta(event: dict) -> str:
         return "".join(choice["delta"].get("content") or "" for choice in event["choices"])
 
-    def hosts(self) -> list[Host]:
-        return self.clients.hosts
-
     def step(self, turn: int) -> None:
-        host = random.choice(self.hosts())
+        host = random.choice(self.clients.hosts)
         if turn % 2:
             self.stream(host)
         else:
@@ -66,14 +63,7 @@ class Chat(Load):
             raise self.clients.failure(host, began, error=last)
 
 
-class Translated(Chat):
-    """During an upgrade, only new nodes have these routes, but old ones may run the model."""
-
-    def hosts(self) -> list[Host]:
-        return [host for host in self.clients.hosts if host.program == self.clients.release]
-
-
-class Responses(Translated):
+class Responses(Chat):
     path = "/v1/responses"
     fields = (("input", QUESTION), ("max_output_tokens", TOKENS))
     last_events = ("response.completed", "response.incomplete")
@@ -87,7 +77,7 @@ class Responses(Translated):
         return event["delta"] if event["type"] == "response.output_text.delta" else ""
 
 
-class Messages(Translated):
+class Messages(Chat):
     path = "/v1/messages"
     last_events = ("message_stop",)
 
@@ -100,10 +90,10 @@ class Messages(Translated):
         return event["delta"]["text"] if event["type"] == "content_block_delta" else ""
 
 
-class TokenCounts(Translated):
+class TokenCounts(Chat):
     pause_s = 20
 
     def step(self, turn: int) -> None:
         body = {"model": "chat", "messages": QUESTION}
-        response = self.post(random.choice(self.hosts()), "/v1/messages/count_tokens", body)
+        response = self.post(random.choice(self.clients.hosts), "/v1/messages/count_tokens", body)
         expect(response.json()["input_tokens"], self.prompt_tokens)

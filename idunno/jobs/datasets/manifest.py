@@ -84,6 +84,11 @@ def is_output_name(name: str) -> bool:
     return name.rpartition("/")[2] in (MANIFEST, SUCCESS) or bool(_PART_NAME.fullmatch(name) or LOG_FILE.search(name))
 
 
+def has_parts(names: Iterable[str]) -> bool:
+    """Whether a run has written more than its manifest into an output with these files."""
+    return any(name != MANIFEST and is_output_name(name) for name in names)
+
+
 def options_of_parts(spec: DatasetSpec, kind: str, keys: Iterable[str]) -> dict[str, Any]:
     """All besides the model that decides what the parts hold, as it comes back from JSON."""
     options = {name: getattr(spec, name) for name in _OPTIONS} | {"input_format": kind, "hive_keys": sorted(keys)}

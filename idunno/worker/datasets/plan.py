@@ -7,7 +7,7 @@ import math
 import zlib
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -19,27 +19,25 @@ from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
-from idunno.formats.detection import ZSTD_SUFFIXES
-from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.ipc.control import Sample, Sampled
-from idunno.jobs.datasets import keys, outcome
 from idunno.jobs.datasets import manifest as manifests
-from idunno.jobs.datasets.delta import ColumnHistory, has_log
-from idunno.jobs.datasets.inputs import Inputs, folder_of, select_inputs
+from idunno.jobs.datasets import outcome
+from idunno.jobs.datasets.delta import ColumnHistory
+from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
-from idunno.jobs.datasets.pieces import GROUPED, WITHOUT_COLUMNS, Layout
+from idunno.jobs.datasets.pieces import GROUPED, Layout
 from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, changed_options, check_history
 from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost, RunCapacity
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
-from idunno.worker.datasets.delta import delta_inputs, is_published
+from idunno.worker.datasets.delta import is_published
 from idunno.worker.datasets.kept_columns import with_kept_columns
-from idunno.worker.datasets.output import delta_table_above
 from idunno.worker.datasets.run import Run, WarmUp
 from idunno.worker.datasets.sample import RunSample, sample
-from idunno.worker.datasets.source import SMALL_BYTES, Source, list_input
+from idunno.worker.datasets.source import SMALL_BYTES, Source
+from idunno.worker.datasets.survey import find_inputs, last_manifest, settle_keys
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import digest
 
@@ -48,37 +46,56 @@ GUESSED_WORKERS: Final = 8
 """So many workers start before a row's cost is known, or one for each table if those are more."""
 
 
+class _Draft(NamedTuple):
+    """A run's manifest, still with the parts of the last run."""
+
+    manifest: Manifest
+    note: str  # of the sample
+    is_new: bool  # no earlier part stays, so kept columns are free to change
+
+
 async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     """Decide what the run scores and deletes, and store that unless it is a dry run."""
     spec, offload = run.spec, run.runs.offload
-    listing, output = await list_input(run.store, spec.input, run.scratch), await run.output.files()
-    if has_log(listing.files):
-        inputs = await delta_inputs(run, listing)
-    else:
-        inputs = await offload(
-            lambda: select_inputs(listing, run.signature, run.selection, has_media_column=run.has_media_column)
-        )
-        if inputs.kind == "parquet" and (table := await delta_table_above(run.store, spec.input)):
-            warning = f"the input is inside the Delta table {table}, and may hold deleted rows: {DELTA_ADVICE}"
-            inputs = inputs._replace(note=join_notes(inputs.note, warning))
-    has_zstd = inputs.kind in ("csv", "jsonl") and any(file.name.endswith(ZSTD_SUFFIXES) for file in inputs.files)
-    if run.has_media_column or inputs.kind == "shards" or has_zstd:
-        run.require_version(8, "a dataset of shards or zstd files, or with a column of media,")
-    if inputs.kind in WITHOUT_COLUMNS and (spec.column or spec.names or set(spec.keep) - {"file", *inputs.keys}):
-        raise InvalidArgument(
-            "each file of this input is one row, which has no columns: leave out --keep, --column and --names, or "
-            "give --column with a table that holds or names the files"
-        )
-    source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await _last_manifest(run, output)
+    inputs, output = await find_inputs(run), await run.output.files()
+    source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await last_manifest(run, output)
     is_visible = spec.format != "delta" or await is_published(run, last, output)
-    is_upgraded = run.runs.coordinator.machine.roster.machine_version >= 8
-    has_parts = any(name != MANIFEST and manifests.is_output_name(name) for name in output)
-    named = keys.named_columns(spec, (run.signature, *source.others))
-    rules = keys.KeyRules(spec, last.options if last and has_parts else {}, named, is_upgraded)
-    inputs = await offload(partial(keys.with_key_types, inputs, rules))
-    if last is not None and last.first_kept is None:
-        last = await offload(partial(keys.with_null_folders_pending, last, rules))
-    model = _model_name(run)
+    inputs, last = await settle_keys(run, inputs, last, output)
+    manifest, note, is_new = await _draft(run, source, inputs, last, output, run_sample)
+    untouched = await offload(lambda: check_history(spec, last, manifest)) if last else ""
+    capacity = _capacity(run)
+    planner = await offload(lambda: Planner(spec, inputs, manifest, output, capacity))
+    _warm_up(run, inputs, planner.expected_splits)
+    layouts = await _layouts(run, source, inputs, planner.to_divide)
+    plan = await offload(lambda: planner.plan(layouts))
+    if run.is_upgraded:
+        plan, grown = await with_kept_columns(plan, spec, source, inputs, layouts, _failed(last), is_new=is_new)
+        note = join_notes(note, grown)
+    note = join_notes(inputs.note, untouched, note)
+    done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
+    staged = await offload(lambda: manifests.staged_files(output.values()))
+    is_complete = is_visible and SUCCESS in output and last is not None and not last.plan
+    if spec.dry_run:
+        return done
+    if is_complete and plan.splits:
+        plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest)))
+    has_work = plan.splits or plan.report.deleted or plan.report.failed or staged
+    if is_complete and not has_work and not await offload(lambda: outcome.excess_errors(plan.manifest, spec)):
+        report = await offload(lambda: outcome.with_notes(plan.report, plan.manifest, spec))
+        return replace(done, report=msgspec.json.encode(report))
+    await check_gone(run, planner.dropped)
+    await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
+    checked_part = "" if manifest.is_fixed and is_complete else plan.part_to_check()
+    await _store(run, inputs, plan, output.get(MANIFEST), checked_part)
+    rows = sum(split.rows for split in plan.splits)
+    return replace(done, plan=manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
+
+
+async def _draft(
+    run: Run, source: Source, inputs: Inputs, last: Manifest | None, output: Mapping[str, Entry], run_sample: RunSample
+) -> _Draft:
+    """Take the types from the last run if they still hold, or else from a sample."""
+    spec, model = run.spec, _model_name(run)
     options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
     columns = None
     if inputs.delta is not None:
@@ -99,7 +116,7 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         types, note = sampled.types, sampled.note
         is_fixed = False
     first_kept, is_new = types.kept, True
-    parts_stay = is_fixed or (has_parts and not spec.all and (spec.keep_history or spec.where))
+    parts_stay = is_fixed or (manifests.has_parts(output) and not spec.all and (spec.keep_history or spec.where))
     if last is not None and parts_stay and not changed_options(last.options, options):
         types, first_kept, is_new = replace(types, kept=last.types.kept), last.first_kept or last.types.kept, False
     manifest = Manifest(
@@ -110,39 +127,14 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
         options=options,
         types=types,
         is_fixed=is_fixed,
-        first_kept=first_kept if is_upgraded else None,
+        first_kept=first_kept if run.is_upgraded else None,
         cost=cost,
         delta_columns=columns,
         removed=last.removed if last else [],
         notes=last.notes if last else {},
         parts=last.parts if last else [],
     )
-    untouched = await offload(lambda: check_history(spec, last, manifest)) if last else ""
-    capacity = _capacity(run)
-    planner = await offload(lambda: Planner(spec, inputs, manifest, output, capacity))
-    _warm_up(run, inputs, planner.expected_splits)
-    layouts = await _layouts(run, source, inputs, planner.to_divide)
-    plan = await offload(lambda: planner.plan(layouts))
-    if is_upgraded:
-        plan, grown = await with_kept_columns(plan, spec, source, inputs, layouts, _failed(last), is_new=is_new)
-        note = join_notes(note, grown)
-    note = join_notes(inputs.note, untouched, note)
-    done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
-    staged = await offload(lambda: manifests.staged_files(output.values()))
-    is_complete = is_visible and SUCCESS in output and last is not None and not last.plan
-    if spec.dry_run:
-        return done
-    if is_complete and plan.splits:
-        plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest)))
-    has_work = plan.splits or plan.report.deleted or plan.report.failed or staged
-    if is_complete and not has_work and not await offload(lambda: outcome.excess_errors(plan.manifest, spec)):
-        report = await offload(lambda: outcome.with_notes(plan.report, plan.manifest, spec))
-        return replace(done, report=msgspec.json.encode(report))
-    await check_gone(run, planner.dropped)
-    await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
-    await _store(run, inputs, plan, output.get(MANIFEST), "" if is_fixed and is_complete else plan.part_to_check())
-    rows = sum(split.rows for split in plan.splits)
-    return replace(done, plan=manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
+    return _Draft(manifest, note, is_new)
 
 
 def _record_of(run: Run, model: str, version: int) -> ModelRecord:
@@ -216,33 +208,6 @@ async def _sample(
 
     _warm_up(run, inputs, 1)
     return await sample(source, inputs, run.spec, _failed(last), run_beside_starts, hurried_rows)
-
-
-async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | None:
-    """With what a run that never committed has done. Raises InvalidArgument unless the folder is
-    empty, or the output of this input."""
-    folder, offload = run.spec.output, run.runs.offload
-    if MANIFEST not in output:
-        if has_log(output.values()):
-            raise InvalidArgument(f"{folder} is a Delta table that no dataset job has made: choose an empty folder")
-        manifests.check_owns(None, folder, output.values())
-        await run.output.check_not_nested()
-        return None
-    content = await run.output.read(output[MANIFEST])
-    last = await offload(lambda: manifests.decode(content, folder))
-    if last.input != run.spec.input.removesuffix("/"):
-        raise InvalidArgument(f"{folder} has the results of another input, {last.input[:200]}: choose another output")
-    if last.is_delta != (run.spec.format == "delta"):
-        found = "is a Delta table: add --format delta" if last.is_delta else "has plain files: leave out --format delta"
-        raise InvalidArgument(f"{folder} {found}, or choose another output")
-    await offload(lambda: manifests.check_owns(last, folder, output.values()))
-    record, outcomes, notes = run.runs.coordinator.machine.ledger.find(last.job), None, None
-    if last.plan and record is not None and record.dataset is not None and record.dataset.output == folder:
-        if record.discarded:
-            return await offload(lambda: manifests.all_pending(last))
-        if record.dataset.plan == last.plan:
-            outcomes, notes = await run.runs.outcomes(record), record.dataset.notes
-    return await offload(lambda: manifests.with_outcomes(last, outcomes or {}, notes))
 
 
 async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Entry]) -> dict[str, Layout | str]:

@@ -136,6 +136,7 @@ class Run:
         self.lease = lease
         self.node = node
         self.spec = msgspec.json.decode(record.dataset.spec, type=DatasetSpec)
+        self.is_upgraded = runs.coordinator.machine.roster.machine_version >= 8  # no node of 0.4.0 takes part
         self.selection = Selection(self.spec)
         self.options = options.encode(options_of(self.spec))
         self.has_media_column = bool(self.spec.column) and takes_media(self.signature)
