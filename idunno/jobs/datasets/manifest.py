@@ -75,7 +75,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def options_hash(self) -> str:
-        types = replace(self.types, kept=self.first_kept or self.types.kept, has_header=None)
+        types = replace(self.types, kept=self.first_kept or self.types.kept, has_header=None, empty=())
+        types = replace(types, readers=tuple(replace(one, empty=()) for one in types.readers))
         return hashlib.sha256(msgspec.json.encode((self.options, types), order="sorted")).hexdigest()[:16]
 
 

@@ -86,6 +86,19 @@ class Types(msgspec.Struct, frozen=True, omit_defaults=True):
     verdict: Verdict | None = None
     readers: tuple[Types, ...] = ()  # of each model of an application that reads the input
     has_header: bool | None = None  # a sampled CSV file has one; None: 0.4.0 has sampled. It changes no part
+    empty: tuple[str | int, ...] = ()  # those of `frame` without a value in sampled text: each split types them
+
+    def after(self, last: Types) -> Types:
+        """These types beside parts that stay, whose inputs the sample has not seen."""
+        pairs = zip(self.readers, last.readers, strict=False)
+        readers = [msgspec.structs.replace(own, positional=own.after(old).positional) for own, old in pairs]
+        return msgspec.structs.replace(
+            self,
+            positional=last.positional if set(last.positional) == set(self.positional) else self.positional,
+            kept=last.kept,
+            readers=(*readers, *self.readers[len(readers) :]),
+            has_header=self.has_header if last.has_header is None else last.has_header,
+        )
 
 
 class Scoring(msgspec.Struct, frozen=True):

@@ -53,14 +53,20 @@ def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple
     nullable = {name for nulls in footers.values() for name in +nulls}
     frame = _frame(_agreeing(by_file, given) or list(by_file), given, nullable, keys)
     kept_schema = _unified(kept, given, is_union=True)
+    known = {name for own in by_file.values() for name, evidence in own.items() if _shows_type(evidence)}
     types = Types(
         positional=Counter(reader.positional for reader in readers).most_common(1)[0][0],
         stored=stored.serialize().to_pybytes(),
         frame=tuple(frame),
+        empty=tuple(one.name for one in frame if one.name not in known and str(one.name) not in given),
         has_header={reader.has_header for reader in readers} - {None} != {False},
         kept=pa.schema(map(portable, kept_schema)).serialize().to_pybytes(),
     )
     return types, list(frame.values())
+
+
+def _shows_type(evidence: object) -> bool:
+    return not isinstance(evidence, Evidence) or evidence.is_declared or bool(evidence.kinds.keys() - {type(None)})
 
 
 def _added_keys(reader: SplitReader) -> dict[str, Value]:

@@ -118,7 +118,7 @@ async def _draft(
     first_kept, is_new = types.kept, True
     parts_stay = is_fixed or (manifests.has_parts(output) and not spec.all and (spec.keep_history or spec.where))
     if last is not None and parts_stay and not changed_options(last.options, options):
-        types, first_kept, is_new = replace(types, kept=last.types.kept), last.first_kept or last.types.kept, False
+        types, first_kept, is_new = types.after(last.types), last.first_kept or last.types.kept, False
     manifest = Manifest(
         input=spec.input.removesuffix("/"),
         job=run.record.job,

@@ -65,6 +65,15 @@ def test_history_survives_the_advice_to_give_types(lake):
     lake.run("cells", schema=schema | {"id": "int64"}, state="failed", **options)
 
 
+@pytest.mark.parametrize("options", [{"keep_history": True}, {"where": "day=2"}])
+def test_header_is_still_needed_after_a_deploy(lake, options):
+    lake.put("day=1/a.csv", {"z": [1], "x": [2]})
+    lake.run("named")
+    lake.deploy("named")
+    lake.put("day=2/a.csv", b"1,2\n")
+    assert lake.run("named", state="failed", **options).failed == 1
+
+
 def test_exclude_does_not_match_the_names_of_parts(lake):
     for day in (1, 2):
         lake.put(f"day={day}/a.csv", {"x": [day]})

@@ -129,6 +129,14 @@ def test_structs_grow_and_empty_columns_get_their_types(lake, options):
 
 
 @each_format
+def test_an_empty_column_of_a_frame_may_get_text(lake, suffix):
+    for number, cell in enumerate((None, "word", None)):
+        lake.put(f"{number}.{suffix}", {"x": [1], "e": [cell]})
+        assert lake.run("cells", keep_all=True).scored == 1
+    assert (column(lake, "e")[1], column(lake, "output")[1]) == ("word", "[1, 'word']")
+
+
+@each_format
 def test_whole_floats_fit_integers(lake, suffix):
     options = {"keep": ["id"], "schema": {"id": "int64"}}
     for number in (2, 2.0):
