@@ -10,7 +10,8 @@ import re
 import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from datetime import date
+from contextlib import suppress
+from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
@@ -160,6 +161,14 @@ def partitions(url: str, names: Sequence[str]) -> list[dict[str, Value]]:
 def date_value(text: str) -> TypedText:
     """A key's value for an ISO date. Raises ValueError."""
     return TypedText(date.fromisoformat(text).isoformat(), "date32")
+
+
+def as_times(*texts: str) -> list[datetime]:
+    """The texts as instants, if all are and one has a time of day. The default zone is UTC."""
+    with suppress(ValueError):
+        if any(":" in text for text in texts):
+            return [time.replace(tzinfo=time.tzinfo or UTC) for time in map(datetime.fromisoformat, texts)]
+    return []
 
 
 def type_of(values: Collection[str]) -> type:

@@ -110,7 +110,10 @@ def _check_images(folder: Path, paths: Sequence[Path]) -> None:
         )
     names = ", ".join(str(path.relative_to(folder)) for path in inputs[:5])
     more = f" and {len(inputs) - 5} more" if len(inputs) > 5 else ""
-    raise InvalidArgument(f"{folder} contains no images, only {names}{more}: give one of these files, e.g. {inputs[0]}")
+    parts = "; a table in parts needs a dataset job (`idunno docs datasets`)" if len(inputs) > 1 else ""
+    raise InvalidArgument(
+        f"{folder} contains no images, only {names}{more}: give one of these files, e.g. {inputs[0]}{parts}"
+    )
 
 
 def _kind_inside(path: Path) -> str | None:

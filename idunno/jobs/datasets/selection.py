@@ -6,13 +6,11 @@ import fnmatch
 import operator
 import re
 from collections.abc import Collection, Sequence
-from contextlib import suppress
-from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.formats.table_parts import folder_values, natural_order
+from idunno.formats.table_parts import as_times, folder_values, natural_order
 from idunno.jobs.datasets.manifest import Part
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.columns import listed
@@ -40,7 +38,7 @@ class Condition(NamedTuple):
         if value is None or value == "NULL":  # as DuckDB writes it
             return False
         compare, bound = _ORDERS[self.sign], self.values[0]
-        if times := _as_times(value, bound):
+        if times := as_times(value, bound):
             return bool(compare(*times))
         if bool(_NUMBER.fullmatch(value)) != bool(_NUMBER.fullmatch(bound)):
             raise InvalidArgument(
@@ -52,19 +50,11 @@ class Condition(NamedTuple):
         return bool(compare(natural_order(value)[0], natural_order(bound)[0]))
 
 
-def _as_times(*texts: str) -> list[datetime]:
-    """The texts as instants, if all are and one has a time of day. The default zone is UTC."""
-    with suppress(ValueError):
-        if any(":" in text for text in texts):
-            return [time.replace(tzinfo=time.tzinfo or UTC) for time in map(datetime.fromisoformat, texts)]
-    return []
-
-
 def _are_equal(value: str, wanted: str) -> bool:
     """`month=1` finds the folder `month=01`, but `shop=007` does not find `shop=7`."""
     if _NUMBER.fullmatch(value) and _NUMBER.fullmatch(wanted) and not _PADDED.fullmatch(wanted):
         return Decimal(value) == Decimal(wanted)
-    if times := _as_times(value, wanted):
+    if times := as_times(value, wanted):
         return times[0] == times[1]
     return value == wanted or value.lower() == wanted.lower() in ("true", "false")
 
