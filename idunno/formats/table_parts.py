@@ -57,7 +57,7 @@ DELTA_ADVICE: Final = (
     "give the table's own folder to a dataset job, and choose partitions with --where; see `idunno docs delta-lake`"
 )
 _LOG_FOLDERS: Final = ("_delta_log", ".hoodie", "_spark_metadata")
-_NO_PART: Final = re.compile(r"(.*[-_])?manifest|(?i:readme).*|.*\._COPYING_")
+_NO_PART: Final = re.compile(r"(.*[-_])?manifest|README.*|(?i:readme(\.md|\.txt|\.rst)?)|.*\._COPYING_")
 """What Redshift, authors and an unfinished `hdfs dfs -put` leave beside parts."""
 UNCHECKED_LOG: Final = (
     "the folder above the input cannot be listed: if the input is part of a Delta Lake, Iceberg or Hudi table, "

@@ -59,8 +59,8 @@ def test_patterns(pattern):
 
 @pytest.mark.parametrize("other", ["manifest", "venue_manifest", "README.md", "readme.txt", "k=1/b.csv._COPYING_"])
 def test_file_beside_parts_is_skipped_with_a_note(other):
-    inputs = inputs_of(["k=1/manifest.csv", other])
-    assert [file.name for file in inputs.files] == ["k=1/manifest.csv"]
+    inputs = inputs_of(["k=1/readme_manifest.csv", other])
+    assert [file.name for file in inputs.files] == ["k=1/readme_manifest.csv"]
     assert other in inputs.note
 
 
