@@ -15,6 +15,8 @@ ICEBERG_NOTE: Final = (
     "the input looks like a data file of an Iceberg table, whose metadata is not read, so deleted rows may be scored: "
     "export the table as plain Parquet"
 )
+_NUMBERING_WRITERS: Final = ("parquet-cpp version", "parquet-cpp-arrow version 4.")
+"""Before version 5, pyarrow gave ids to fields that had none."""
 
 
 def open_parquet(file: IO[bytes], unit: str = "ns", metadata: Any = None) -> Any:
@@ -59,4 +61,5 @@ def check_not_encrypted(file: IO[bytes], parquet: Any, columns: Iterable[str]) -
 def looks_like_iceberg(parquet: Any) -> bool:
     """Iceberg requires an id for each column, and its Java writers also store their schema."""
     has_ids = all(b"PARQUET:field_id" in (field.metadata or ()) for field in parquet.schema_arrow)
-    return has_ids or ICEBERG_KEY in (parquet.metadata.metadata or ())
+    is_automatic = (parquet.metadata.created_by or "").startswith(_NUMBERING_WRITERS)
+    return (has_ids and not is_automatic) or ICEBERG_KEY in (parquet.metadata.metadata or ())

@@ -6,7 +6,9 @@
 #         whether a list is one row or many.
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from difflib import get_close_matches
 from functools import lru_cache
 from operator import itemgetter
@@ -69,8 +71,9 @@ class Objects:
         """The needed fields that only later rows have, and those that no row has."""
         self._fields = (*names, *self.late, *self.absent)
         self.kept = tuple(self._fields[index] for index in kept_columns(self._fields, want).values())
-        if want.keep_all and not want.names:  # a late field must not shift the model's columns
-            self._fields = tuple(names)
+        # A late field that is merely kept must not change what the model gets.
+        needed = _other_fields(names, self.late, replace(want, keep_all=False))[0] if self.late else ()
+        self._fields = (*names, *needed, *self.absent)
         self.note = "; ".join(f"the field {name} is null in all rows of a file or split" for name in self.absent)
         self.keys: tuple[str, ...] = self._inputs
         """The fields that the model gets, in its order."""
@@ -80,7 +83,9 @@ class Objects:
             self._chosen = want.names[0] if want.is_chosen else ""
             self.keys = tuple(name for name in self._fields if name not in self._dropped)
             named = set(map(bare_name, want.names)) if self._is_sparse and takes_frame(signature) else ()
-            self._nulls = {name: None for name in self.keys if bare_name(name) in named} if named else {}
+            used = [name for name in self.keys if bare_name(name) in named] if named else []
+            spellings = Counter(map(fold_name, used))  # a null for "age" would hide a row's "Age"
+            self._nulls = {name: None for name in used if spellings[fold_name(name)] == 1}
             return
         if not self._fields:
             return
@@ -98,7 +103,7 @@ class Objects:
         self._get = itemgetter(*self.keys)
         complete = [record for record in records if all(key in record for key in self.keys)]
         if complete:  # a name that only incomplete records have may be a misspelling
-            self._fields = tuple(dict.fromkeys(name for record in (*complete, self.late) for name in record))
+            self._fields = tuple(dict.fromkeys(name for record in (*complete, needed) for name in record))
 
     def to_row(self, value: object) -> object:
         """The value that the model gets for an object; any other value stays as it is."""

@@ -79,6 +79,21 @@ def test_a_misspelt_field_is_no_null(path):
     assert "has the fields" in rows(path, lines([{"x": 1, "y": 2}] * 1100 + [{"x": 1, "y2": 2}]))[-1]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("model", [XY, XY_FRAME])
+@pytest.mark.parametrize("odd", [{"x": 3, "y": 4}, {"X": 3, "Y2": 4}, {"X": 3, "Y": 4, "input": "a"}, {"error": "a"}])
+def test_keeping_late_fields_changes_nothing_for_the_model(path, model, odd):
+    content = lines([{"X": 1, "Y": 2}] * 1100 + [odd])
+    for plain, kept in zip(rows(path, content, model), rows(path, content, model, KEEP_ALL), strict=True):
+        assert kept.startswith(plain.removesuffix("None)"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model", [XY, XY_FRAME])
+def test_a_field_in_two_spellings_is_no_null(path, model):
+    assert len(set(rows(path, lines([{"X": 1, "y": 2}, {"x": 1, "y": 2}] * 550), model))) == 1
+
+
 def test_keys_that_are_ids_are_not_all_kept(path):
     with pytest.raises(InvalidArgument, match="--keep"):
         rows(path, lines([{"x": 1, "y": 2}] * 1000 + [{f"id{at}": 1} for at in range(1001)]), XY, KEEP_ALL)
@@ -213,3 +228,7 @@ def test_files_of_iceberg_get_a_note(path):
     for stored in (content, merged(path.parent, {"day=1/a.parquet": content}, merge_parquet)):
         path.write_bytes(stored)
         assert "Iceberg" in planned(path, XY)[2]
+    writer = pq.read_metadata(io.BytesIO(content)).created_by.encode()
+    for old in (b"parquet-cpp version 1.5.1", b"parquet-cpp-arrow version 4.0.1"):
+        path.write_bytes(content.replace(writer, old.ljust(len(writer))))
+        assert not planned(path, XY)[2]
