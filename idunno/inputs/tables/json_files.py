@@ -62,12 +62,19 @@ class JsonLines(RecordFile):
         names: dict[str, None] = {}
         check = _decoder_of(names)
         for block in self._blocks(offset):
-            try:
-                check.decode_lines(block)
-            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            if not _passes(check, block):
                 yield from (found := dict.fromkeys(_names_in(map(_value, block.splitlines()))))
                 if len(names) < LATE_FIELDS_MAX:
                     check = _decoder_of(names := names | found)
+
+    def first_values(self, names: set[str]) -> Iterator[Any]:
+        """The kept columns of the blocks in which these kept fields first have a value."""
+        check, blocks = _decoder_of(names, are_null=True), self._blocks(self._first)
+        while names and (block := next(blocks, b"")):
+            if not _passes(check, block):
+                yield (kept := self._objects.keep(map(self._value, block.splitlines())))
+                names = {name for name in names if kept[name].null_count == len(kept)}
+                check = _decoder_of(names, are_null=True)
 
     def plan(self) -> Plan:
         return Plan(index=replace(self._index(), late_fields=self._objects.late))
@@ -103,12 +110,22 @@ def _names_in(values: Iterable[object]) -> Iterator[str]:
     return chain.from_iterable(value for value in values if isinstance(value, dict))
 
 
-def _decoder_of(names: Iterable[str]) -> msgspec.json.Decoder[Any]:
-    """A decoder that skips the values of these fields, and fails at any other field."""
+def _passes(check: msgspec.json.Decoder[Any], block: bytes) -> bool:
+    try:
+        check.decode_lines(block)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return False
+    return True
+
+
+def _decoder_of(names: Iterable[str], *, are_null: bool = False) -> msgspec.json.Decoder[Any]:
+    """A decoder that skips the values of these fields, and fails at any other field. With
+    `are_null`, it skips the others, and fails at a value of these."""
     plain = (name for name in names if name.isprintable() and not {'"', "\\"} & set(name))  # as msgspec requires
     rename = {f"field{at}": name for at, name in enumerate(plain)}
-    fields = [(name, msgspec.Raw, None) for name in rename]
-    return msgspec.json.Decoder(msgspec.defstruct("Known", fields, rename=rename, forbid_unknown_fields=True, gc=False))
+    fields = [(name, type(None) if are_null else msgspec.Raw, None) for name in rename]
+    record = msgspec.defstruct("Known", fields, rename=rename, forbid_unknown_fields=not are_null, gc=False)
+    return msgspec.json.Decoder(record)
 
 
 def _with_constants(value: object, want: ColumnSpec) -> object:

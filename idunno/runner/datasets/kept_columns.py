@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
@@ -17,17 +18,17 @@ from idunno.formats import cells
 from idunno.formats.arrow_types import common_type, grown_type
 from idunno.formats.table_parts import Value, folder_values
 from idunno.inputs.common.column_matching import fold_name
+from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import HEAD_ROWS, Budget, Reader
 from idunno.inputs.tables.columnar import INDEX, Columnar
 from idunno.inputs.tables.constants import scalar_of
+from idunno.inputs.tables.json_files import JsonLines
 from idunno.ipc.control import Inspected, UniteKept
 from idunno.jobs.datasets.pieces import TABLE_KINDS, Piece
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.columns import listed
 from idunno.runner.datasets.input_types import arrow_type, schema_of
 
-ROWS_MAX: Final = 32_768
-"""A JSON field without a value in so many rows is kept as text."""
 LATE: Final = b"late"
 EMPTY: Final = b"empty"
 """Marks a column without a value so far, whose type is a guess."""
@@ -103,21 +104,21 @@ def repeats_key(column: Any, value: Value) -> bool:
 
 def kept_schemas(table: Reader, piece: Piece) -> list[bytes]:
     """The marked schemas of a file's kept columns: that of its footer, or those of its first rows
-    until each column has had a value."""
+    and of those in which a column first has a value."""
     if isinstance(table, Columnar):
         schema, nulls = table.schemas()[1], table.null_counts()
         empty = {one.name for one in schema if nulls[one.name] == table.count() or pa.types.is_null(one.type)}
         return [_marked_schema(schema, empty, piece, lambda name: _extremes(table, name))]
-    schemas, filled, rows = [], set[str](), min(table.count(), ROWS_MAX)
-    for first in range(0, rows, HEAD_ROWS):
-        if not (kept := table.read_arrow(first, min(rows, first + HEAD_ROWS), Budget()).kept):
-            break
-        empty = {name for name in kept.column_names if kept[name].null_count == len(kept)}
-        schemas.append(_marked_schema(kept.schema, empty, piece, kept.column))
-        filled |= set(kept.column_names) - empty
-        if empty <= filled | piece.partition.keys():
-            break
+    rows = min(table.count(), HEAD_ROWS) if isinstance(table, RecordFile) else table.count()  # it is in memory
+    if not rows or not (head := table.read_arrow(0, rows, Budget()).kept):
+        return []
+    later = table.first_values(_empty(head) - piece.partition.keys()) if isinstance(table, JsonLines) else ()
+    schemas = (_marked_schema(kept.schema, _empty(kept), piece, kept.column) for kept in chain([head], later))
     return list(dict.fromkeys(schemas))
+
+
+def _empty(table: Any) -> set[str]:
+    return {name for name in table.column_names if table[name].null_count == len(table)}
 
 
 def _marked_schema(schema: Any, empty: set[str], piece: Piece, values: Callable[[str], Any]) -> bytes:

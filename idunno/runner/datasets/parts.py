@@ -25,7 +25,7 @@ from idunno.models.results import Block
 from idunno.runner.datasets.delta.files import as_stored, storable
 from idunno.runner.datasets.delta.vectors import deleted_rows
 from idunno.runner.datasets.input_types import as_fixed, schema_of
-from idunno.runner.datasets.kept_columns import LATE, as_spelled_in, marks, repeats_key
+from idunno.runner.datasets.kept_columns import EMPTY, LATE, as_spelled_in, marks, repeats_key
 from idunno.runner.encoders.blocks import output_columns
 from idunno.runner.interface.model import Rejected, Results
 
@@ -65,6 +65,7 @@ class PartEncoder:
             one.remove_metadata() for one in fields if LATE not in marks(one) and one.name.casefold() not in keys
         ]
         self._late = [one for one in fields if LATE in marks(one)]
+        self._guessed = {one.name for one in fields if EMPTY in marks(one)} - scoring.spec.schema.keys()
         self._builder = TableBuilder(
             kept=self._kept,
             ids=[pa.field("file", pa.string()), pa.field("row", pa.int64())],
@@ -165,6 +166,8 @@ class PartEncoder:
         """The column with the field's type. JSON's cells of several types are text, and a chunk may
         have only the numbers of them."""
         is_json_text = self._scoring.piece.kind == "jsonl" and cells.is_text(field.type)
+        if is_json_text and field.name in self._guessed and column.type not in (pa.string(), pa.null()):
+            self.notes.add(f"the field {field.name} is kept as text, since it is null in the sample: give --schema")
         is_given = field.name in self._scoring.spec.schema or field.name in self._scoring.piece.partition
         return as_fixed(field.name, column, field.type, may_cast=is_json_text or is_given)
 

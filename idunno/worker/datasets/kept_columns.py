@@ -45,7 +45,7 @@ async def with_kept_columns(
 
     async def look(file: Entry) -> None:
         piece = source.piece([file], inputs.partitions[folder_of(file.name)])
-        is_whole = spec.keep_all and inputs.kind != "csv"  # any row of JSON may have a new field
+        is_whole = inputs.kind != "csv"  # any row of JSON may have a new field, or the first value of one
         with suppress(InvalidArgument, ModelFailed):  # the file's own task reports it
             found[file.name] = (await source.layout(file, piece, is_sample=not is_whole)).kept
 

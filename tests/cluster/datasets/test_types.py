@@ -184,3 +184,17 @@ def test_a_stored_index_is_kept_but_is_no_feature(lake, options):
     lake.run("cells", **options)
     assert column(lake, "__index_level_0__") == [907, 13, 13]
     assert column(lake, "output") == ["[1]", "[2]", "[2]"]
+
+
+@pytest.mark.parametrize("options", [{"keep_all": True}, {"keep": ["tip"]}])
+def test_a_very_late_number_of_json_is_kept_as_one(lake, options):
+    lake.put("a.jsonl", b'{"x": 1, "z": 1, "tip": null}\n' * 40_000 + b'{"x": 1, "z": 1, "tip": 2.5}\n')
+    lake.run("named", **options)
+    assert column(lake, "tip")[-2:] == [None, 2.5]
+
+
+def test_a_number_that_no_sampled_file_shows_is_text_with_a_note(lake):
+    for at in range(30):
+        lake.put(f"{at:02}.jsonl", {"x": [1], "z": [1], "tip": [2.5 if at == 27 else None]})
+    assert "--schema" in str(lake.run("named", keep=["tip"]).notes)
+    assert column(lake, "tip")[27] == "2.5"

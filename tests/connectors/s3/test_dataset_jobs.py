@@ -256,3 +256,17 @@ def test_run_survives_three_of_seven_nodes(s3_server, tmp_path, kind):
     with running(7, s3_server, tmp_path) as seven:
         until(lambda: len(seven.json("status")["voters"]) == 7, "seven voters")
         check_story(seven, kind, "writing", "three", "killed")
+
+
+def test_paths_of_media_are_read_only_within_locations(cluster, tmp_path):
+    lake, other = Lake(cluster, "s3"), Lake(cluster, "folder")
+    lake.store.put("in/ä b+%20.png", b"abc")
+    cluster.server.store(prefix="private").put("a.png", b"secret")
+    good = ["ä b+%20.png", "../notes.txt", f"{lake.url}notes.txt", f"{other.url}notes.txt"]
+    bad = ["gone.png", "../in", "../../private/a.png", f"s3://{seaweed.BUCKET}/private/a.png", "s3://other", lake.url]
+    lake.put("a", good + bad)
+    (tmp_path / "size.py").write_text("def predict(batch: list[bytes]):\n    return list(map(len, batch))\n")
+    with cluster.connect() as client:
+        client.deploy("size", tmp_path / "size.py")
+        lake.run(client, "size", column="x")
+    assert lake.table()["output"].fillna(-1).tolist() == [3, 4, 4, 4] + [-1] * len(bad)

@@ -3,11 +3,13 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import InvalidArgument
+from idunno.client.serving.documents import pack_documents
 from idunno.formats.commit_markers import dead_parts
 from idunno.jobs.datasets.inputs import Listing, select_inputs
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetSpec, option_of_version_8
 from idunno.jobs.store import Entry
+from tests.support.tables import TEXT
 
 
 def spec(**options):
@@ -62,6 +64,15 @@ def test_file_beside_parts_is_skipped_with_a_note(other):
     inputs = inputs_of(["k=1/readme_manifest.csv", other])
     assert [file.name for file in inputs.files] == ["k=1/readme_manifest.csv"]
     assert other in inputs.note
+
+
+@pytest.mark.parametrize(("name", "has_note"), [("part-00000.txt", True), ("party.txt", False)])
+def test_text_part_is_one_row_with_a_note_in_both_kinds_of_job(name, has_note, tmp_path, caplog):
+    inputs = select_inputs(Listing("sdfs:in/", [Entry(name, 4, "1")]), TEXT, Selection(spec()))
+    (tmp_path / name).write_text("a\nb\n")
+    with pack_documents([(name, tmp_path / name)], named=True) as file:
+        assert (inputs.kind, len(file.readlines())) == ("documents", 1)
+    assert (name in inputs.note) == (name in caplog.text) == has_note
 
 
 @pytest.mark.parametrize("hidden", [".hoodie/1.commit", "_temporary/0/k=1/b.csv"])
