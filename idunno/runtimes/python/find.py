@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import ast
 import glob
+import json
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -24,6 +25,7 @@ from idunno.base.text import some_of
 from idunno.models import model_toml
 from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file
+from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import Found, Kind, ModelFile
 from idunno.models.kinds.usage import module_files, modules_of, used_files
 
@@ -41,6 +43,7 @@ def find(path: Path, api: str) -> Found | None:
             return None  # the scripts that exported the model
         module = main if main.is_file() and entries & _names(parsed(main)) else None
         module = module or only_file(path, lambda one: one.suffix == ".py" and _defines(one, {"load", function}))
+        module = module or _exported_module(path, entries)
         return None if module is None else found_file(path, module, api=api)
     if path.suffix != ".py":
         return None
@@ -61,6 +64,14 @@ def find(path: Path, api: str) -> Found | None:
             "needs one, name it in a string"
         )
     return replace(found, files=sorted(files.values(), key=lambda file: file.name != path.name), notes=notes)
+
+
+def _exported_module(folder: Path, entries: set[str]) -> Path | None:
+    """The module of an exported version that was deployed as a single file."""
+    if not (folder / ENTRY).is_file():
+        return None
+    name = json.loads((folder / ENTRY).read_bytes()).get("entry")
+    return next((one for one in folder.glob("*.py") if one.name == name and entries & _names(parsed(one))), None)
 
 
 def parsed(module: Path) -> ast.Module:

@@ -123,6 +123,12 @@ def test_job_of_a_shared_name_runs_the_model(client):
     client.remove_application("half")
 
 
+def test_exported_single_module_is_applied_without_a_change(lake):
+    lake.deploy("named")
+    lake.client.export(file := lake.folder / "cluster.toml", models=lake.folder / "models")
+    assert "named" not in [change.name for change in lake.client.apply(file, dry_run=True)]
+
+
 def test_schedules_of_a_shared_name_are_told_apart(client, lake):
     client.set_application("half", ["half", "over"])
     for name, model in (("bare", "half"), ("front", "app:half")):
