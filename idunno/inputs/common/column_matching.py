@@ -5,16 +5,18 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from unicodedata import normalize
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.table_parts import Value
 from idunno.inputs.common.cells import is_number
-from idunno.inputs.common.rows import Reader
 from idunno.models.columns import by_position, listed
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import TEXT, TOKENS, Signature, row_size, takes_media
+
+if TYPE_CHECKING:  # it imports NumPy, which the client must not load
+    from idunno.inputs.common.rows import Reader
 
 TEXT_NAMES: Final = frozenset(
     (
