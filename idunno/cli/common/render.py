@@ -138,7 +138,7 @@ def _rich(table: _Table, places: list[int], reason: str) -> bool:
         # copied.
         folded = place == places[-1] or any(isinstance(row[place], (list, tuple)) for row in table.values)
         longest = max((cell_len(row[place]) for row in table.texts), default=0)
-        needed = min(REASON_WIDTH, longest) if title == reason else 0 if folded else longest
+        needed = min(REASON_WIDTH, longest) if title == reason else 0 if folded else max(longest, len(title))
         shown.add_column(
             title,
             justify="right" if _numeric(table.values, place) else "left",

@@ -14,7 +14,7 @@ function amounts({ state, finished, queries, done, rate: speed, dataset: { files
   return `${scored}, ${rows}${speed ? `, ${rate(speed)} rows/s` : ''}`
 }
 
-const Note = ({ text, is_warning, files, examples }) => html`<li><b>${is_warning ? 'Warning' : 'Note'}</b>: ${withCode(text)}
+const Note = ({ text, is_warning, files, examples }) => html`<li><b>${is_warning ? 'Warning' : 'Note'}</b>: ${withCode(text)}${' '}
   (in ${examples.join(', ')}${files > examples.length && ` and ${count(files - examples.length)} more`})</li>`
 
 function Run(job, now) {
