@@ -172,6 +172,11 @@ class _Module:
                     self._calls += [f"{node.name}()"] * (len(node.args.args) == len(node.args.defaults))
                 case ast.Return(ast.expr() as value) if self._is_app(value, apps):
                     apps["return"] = False
+                case ast.Assign([ast.Tuple(targets)], ast.Tuple(values)) if len(targets) == len(values):
+                    pairs = zip(targets, values, strict=True)
+                    apps |= {
+                        one.id: False for one, own in pairs if isinstance(one, ast.Name) and self._is_app(own, apps)
+                    }
                 case ast.Assign([ast.Name(name), *_], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
                     if self._is_app(value, apps):  # it stands for those that it wraps
                         inner = set(map(_dotted, ast.walk(value))) if scope is self._tree else ()

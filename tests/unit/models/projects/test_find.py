@@ -94,6 +94,7 @@ def test_a_failure_ends_with_one_command_for_the_app_and_its_pins() -> None:
         ),
         ({"shop/__init__.py": FACTORY, "wsgi.py": "from shop import create_app\na = create_app('b')"}, "wsgi:a"),
         ({"a.py": APP + "outer = CORSMiddleware(app)\nhandler = Mangum(app)"}, "a:outer"),
+        ({"a.py": "from fastapi import FastAPI\nmodel, api = None, FastAPI()"}, "a:api"),
         ({"a.py": APP + "v1 = FastAPI()\napp.mount('/v1', v1)"}, "a:app"),
         ({"sub.py": APP, "a.py": TOY + "from sub import app as v1\napp.mount('/v1', v1)"}, "a:app"),
         ({"a.py": TOY + "import views", "views.py": "from a import app\n@app.get('/')\ndef f(): ..."}, "a:app"),
