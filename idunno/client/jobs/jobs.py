@@ -233,7 +233,7 @@ class Jobs(Base):
         `received(done, total)` with the bytes read; `total` is 0 if it is not known.
 
         `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat; `keep_all`
-        keeps all. `column` is the one that a text model gets. `params` are passed to the model.
+        keeps all. `column` holds the texts, images or recordings. `params` are passed to the model.
         `names` are the columns of a text file or sheet that has no header.
         `columnar` stores the results as columns, from which a table is made several times faster;
         keeping columns implies it.
@@ -244,15 +244,16 @@ class Jobs(Base):
         `output` makes it a dataset job (see `idunno docs datasets`). It begins with "sdfs:",
         "s3://" or "file://" and ends in "/", and `data` is a folder or file in one of these. The
         workers read and write them, and score only what has changed since the last run. The
-        arguments after `output` need it. `format` is parquet (the default), csv or jsonl, and
-        `escape_formulas` is as in `save_results`. `schema` has the types of input columns and
-        outputs: bool, int64, float64, string, TYPE[] or TYPE[N]. `per_file` gives the model each
-        file as a whole. `all` scores every file again, and `retry_errors` the parts with row
-        errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts whose inputs
-        are gone. `share_results` allows an output that more users can read than the input.
-        `max_errors` fails the run if more of its rows have errors: a count, or a share as "0.5%".
-        `include` and `exclude` are glob patterns of files, and `where` has conditions on partition
-        keys, as "day>=2026-01-01". `keep_history` leaves the results of earlier model versions.
+        arguments after `output` need it. `format` is parquet (the default), csv, jsonl or delta,
+        and `escape_formulas` is as in `save_results`. `schema` has the types of input columns and
+        outputs: bool, int64, float64, string, date (for inputs), TYPE[] or TYPE[N]. `per_file`
+        gives the model each file as a whole. `all` scores every file again, and `retry_errors` the
+        parts with row errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts
+        whose inputs are gone. `share_results` allows an output that more users can read than the
+        input. `max_errors` fails the run if more of its rows have errors: a count, or a share as
+        "0.5%". `include` and `exclude` are glob patterns of files, and `where` has conditions on
+        partition keys, as "day>=2026-01-01". `keep_history` leaves the results of earlier model
+        versions.
 
         Raises NotFound, NotReady (the model is not deployed, with the reason), InvalidArgument,
         OSError, and with `output` also PermissionDenied and Conflict.
