@@ -18,6 +18,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     directory: str = ""  # the working directory, which is first on sys.path unless `path` has it
     path: tuple[str, ...] = ()  # more folders for sys.path, such as "src"
     env: dict[str, str] = {}  # environment variables; every user can read them
+    workers: int = 0  # the worker processes that the project's command asks for; 0: it does not say
 
 
 class _Entry(msgspec.Struct):
