@@ -23,7 +23,7 @@ from idunno.models.hosted.needs import ANY_NODE, Needs, Resources
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
-STATE_MACHINE_VERSION: Final = 8
+STATE_MACHINE_VERSION: Final = 9
 """The newest state machine version that this release knows. Which log entries are allowed depends
 on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes
 know the next one."""
