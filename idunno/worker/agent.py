@@ -476,6 +476,7 @@ class Agent:
                 self._hosts[key] = self.new_host(ModelHost, assignment)
                 self._hosts[key].start()
             else:
+                existing.processes.is_single = assignment.has_one_process
                 if assignment.load:
                     existing.allow_load(must_test_load=assignment.is_untried)
                 # The scheduler may have missed the report, or assigned the model again.

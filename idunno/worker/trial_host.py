@@ -3,6 +3,7 @@
 # Rule 1: A trial serves nothing, and evicts no model that is in use.
 # Rule 2: Machines differ in size, so a lack of memory or disk counts as a failure only if this node
 #         has failed as a worker of the version.
+# Rule 3: Of an app with one process only the packages are tried: a load would be a second process.
 from __future__ import annotations
 
 import logging
@@ -31,7 +32,7 @@ class TrialHost(ModelHost):
         await self._register()
         failure = self._loader.failures.get(self.key)
         has_effects = bool(self.assignment.access.ports)
-        if self._loader.is_proved(self.key) or (has_effects and not was_worker):
+        if self.assignment.has_one_process or self._loader.is_proved(self.key) or (has_effects and not was_worker):
             return
         if was_worker and not self._loader.memory.resident:  # alone, a model may exceed the limit
             await self._loader.reserve(self.key)

@@ -37,7 +37,10 @@ NAMES_SHOWN: Final = 8
 @project_options
 @click.option("--dry-run", is_flag=True, help="Only show what would be served, sent and left out. Needs no cluster.")
 @click.option(
-    "--workers", type=Count(min=1), metavar="N", help="The number of workers that serve the model. [default: all]"
+    "--workers",
+    type=Count(min=1),
+    metavar="N",
+    help="The number of workers that serve the model. [default: all; for a web app, see `idunno docs web-apps`]",
 )
 @click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task of a batch job. [default: by measured cost]")
 @click.option(
@@ -144,7 +147,8 @@ def deploy(
     repeat_in_suggestions(but={"name", "path", "dry_run", "secrets", "network", *FILE_ARGUMENTS})
     if dry_run:
         of_files = {key: options[key] for key in ("api", "task", "quantize", "options", *FILE_ARGUMENTS)}
-        _show_plan(name, path, **stated(of_files))
+        counts = {key: options[key] for key in ("workers", "workers_min", "workers_max")}
+        _show_plan(name, path, **stated(of_files | counts))
         return
     if not (yes or options["keep_owner"]):
         owners.ask_before_taking(name)
@@ -407,6 +411,7 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
         "owner": info.owner,
         "require": info.require,
         "device": info.device,
+        "one_process": info.one_process,
     }
 
 

@@ -22,9 +22,12 @@ from idunno.features.canary import cli as canary
 from idunno.features.drift import cli as drift
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
+from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.hosted.needs import CPU, Needs
+from idunno.models.hosted.web import WEB
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
+from idunno.scheduler.api.calls import ModelInfo
 
 NAMES_SHOWN: Final = 8
 """The number of column names or labels shown. `--json` has all of them."""
@@ -51,8 +54,10 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
         judged, parts = await cluster.canary(model), await parts_of(cluster, found)
+        app = await cluster.model(found.model) if found.kind == WEB else None
         page = [
             *_page(found, mismatched, urls, parts),
+            *_processes(app),
             *canary.lines(judged),
             *drift.lines(days),
             *accuracy.lines(scores),
@@ -60,6 +65,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
         document |= {"urls": urls} if urls else {}
+        document |= {"one_process": app.one_process} if app else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
         return document, "".join(f"{render.printable(line)}\n" for line in page)
 
@@ -98,6 +104,17 @@ def _provisions(found: ModelSignature) -> Iterator[str]:
     for one in (one for one in found.deployments if one.version == found.version):
         for what, names in (("variables", found.variables), ("secrets", one.secrets), ("TCP ports", one.network)):
             yield from (what, f"  {', '.join(map(str, names))}") if names else ()
+
+
+def _processes(app: ModelInfo | None) -> Iterator[str]:
+    if app is None:
+        return
+    nodes = ", ".join(worker.node for worker in app.workers if worker.state == "ready") or "no worker now"
+    yield "processes"
+    if app.one_process:
+        yield f"  one process, on {nodes}; {HOW_TO_REPLICATE}"
+    else:
+        yield f"  replicas, which share no memory or files, on {nodes}; for one process, see `idunno docs web-apps`"
 
 
 def _devices(found: ModelSignature) -> Iterator[str]:

@@ -26,6 +26,7 @@ from idunno.client import compat
 from idunno.client.declarations.datasets import dataset_steps
 from idunno.client.declarations.models import (
     entry_with,
+    has_unpromised_replicas,
     is_stored,
     model_steps,
     origin_of_version,
@@ -92,6 +93,8 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             entries[info.model] = replace(entries[info.model], secrets=secrets, network=ports, env_file=env_file)
         if info.source not in ("", entries[info.model].path):
             omitted.append(f"model {info.model}: its source, {one_line(info.source)}")
+        if await has_unpromised_replicas(cluster, stored):
+            omitted.append(f"model {info.model}: its replicas; in another cluster, they need `workers = N`")
         if stored.settings.version == 1:
             at_first_version.add(info.model)
         may_see = False

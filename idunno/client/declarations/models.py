@@ -29,10 +29,12 @@ from idunno.client.sources import mlflow
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with
 from idunno.features.machines import client as machines
+from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import provisions_of
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.replication import is_one_process
 from idunno.models.kinds import FoundModel, Origin, origin_of, upstream
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
@@ -237,6 +239,16 @@ async def with_needs(cluster: Cluster, entry: ModelEntry, stored: StoredModel) -
     needs, default = stored.needs, (await _needs_in_files(cluster, stored)).resolved()
     require = list(needs.labels) if needs.labels or default.labels else None
     return replace(entry, require=require, device=needs.device if needs.gpu or default.gpu else "")
+
+
+async def has_unpromised_replicas(cluster: Cluster, stored: StoredModel) -> bool:
+    """Whether it is an app with replicas that would get one process in another cluster."""
+    if not replicas.is_replicated_app(stored):
+        return False
+    launch = launch_in(await stored_bytes(cluster, stored, ENTRY) or b"{}")
+    settings = model_toml.read(await stored_bytes(cluster, stored, model_toml.NAME))
+    choice = replicas.choose(launch, settings.processes, replicas.counts_of(stored))
+    return is_one_process(choice.replication, choice.counts)
 
 
 def entry_with(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:

@@ -48,9 +48,11 @@ from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
 from idunno.features.replay.core import fails_all, in_words
+from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import provisions_of
 from idunno.features.streams.api import STREAMS
 from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
@@ -176,6 +178,9 @@ class Models(Base):
         cluster does by a `rule` (see `set_rule`). Drift is measured against the table `reference`,
         without the columns in `reference_exclude` (see `set_reference`).
 
+        A web app has one process, unless `route`, several workers or its own files promise that it
+        works with replicas: see `idunno docs web-apps`.
+
         It runs only on nodes that have all labels in `require`, and with `device="gpu"` on a GPU
         (experimental, and only for admins). Both default to the model.toml, and then to the serving
         version; `[]` and "cpu" lift them. Raises Conflict if no node fits.
@@ -268,8 +273,16 @@ class Models(Base):
                 )
             if shadow and found.runtime == WEB and not route:
                 report("warning: a web app's shadow gets no requests unless it has a `--route`: else deploy a canary")
+            counts = WorkerCounts(workers, workers_min, workers_max)
+            choice = await replicas.choice_in_cluster(
+                self, model, found, counts, is_declared=not resolved.inherits_needs
+            )
             for text in found.notes:
                 report(text)
+            if choice.note:
+                report(choice.note)
+            if choice.warning:
+                report(f"warning: {choice.warning}")
             if len(found.local) > 1 and example is None:
                 (told or log.info)(f"{resolved.source or resolved.path} is sent as {found.listed()}")
             if left_out := "; ".join(summary(found.left_out, [file.name for file in found.files])):
@@ -288,7 +301,8 @@ class Models(Base):
                     runtime=found.runtime,
                     files=files,
                     request=request,
-                    workers=workers,
+                    workers=choice.counts.wanted,
+                    replication=choice.replication,
                     batch_size=batch_size,
                     weight=weight,
                     workers_min=workers_min,

@@ -12,8 +12,10 @@ from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFou
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.files.files import read_file
+from idunno.features.replicas import client as replicas
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.access import Access
+from idunno.models.hosted.replication import WorkerCounts, is_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
@@ -50,6 +52,9 @@ def plan_deploy(
     relax: bool = False,
     env: Mapping[str, str] | None = None,
     env_file: str | os.PathLike[str] | None = None,
+    workers: int = 0,
+    workers_min: int = 0,
+    workers_max: int = 0,
 ) -> DeployPlan:
     """Return what `Cluster.deploy` would send for a local file or folder, with the same arguments.
 
@@ -65,7 +70,15 @@ def plan_deploy(
     project = ProjectOptions(web, route, listed, relax, env or {}, secret, model=model)
     found = find_project(local, api, Choices.of(task, quantize, options or {}), project)
     files = {file.name: file.size for file in found.files}
-    return DeployPlan(found.runtime, files, dict(found.left_out), found.notes, list(found.warnings))
+    notes, warnings = list(found.notes), list(found.warnings)
+    choice = replicas.choice_for(found, WorkerCounts(workers, workers_min, workers_max))
+    if choice.note:
+        notes.append(choice.note)
+    if choice.warning:
+        warnings.append(choice.warning)
+    if is_one_process(choice.replication, choice.counts) and not choice.counts.allow_only_one:
+        notes.append(f"if {model} already serves with replicas, it keeps them unless you add `--workers 1`")
+    return DeployPlan(found.runtime, files, dict(found.left_out), notes, warnings)
 
 
 async def check_keeps_app(client: Base, model: str, found: FoundModel) -> None:

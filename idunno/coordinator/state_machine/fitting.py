@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord, NodeRecord
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord, NodeRecord, has_one_process
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.models.hosted.devices import estimate_gpu_memory
 from idunno.models.hosted.needs import Needs
@@ -43,11 +44,30 @@ def why_not_together(roster: Roster, versions: Sequence[ModelRecord], *, now: bo
     for version in confined:
         nodes &= {node.node for node in nodes_for(roster, version.needs, version.files)}
     if nodes or not confined:
-        return ""
+        return _why_apart(roster, versions, nodes)
     needs = "; ".join(f"{version.model} requires {version.needs}" for version in confined[:NAMES_SHOWN])
     return (
         f"no node fits all its models, which a job runs on one worker ({needs}): "
         "start a node that does, or run a job for each model"
+    )
+
+
+def _why_apart(roster: Roster, versions: Sequence[ModelRecord], fit: set[NodeId]) -> str:
+    """Why the apps with one process, which no job may move, are not together on a node in `fit`."""
+    present = set(roster.present_nodes())
+    places = [
+        (version.model, worker.node)
+        for version in filter(has_one_process, versions)
+        for worker in version.workers
+        if worker.state != "failed" and worker.node in present
+    ]
+    nodes = {node for _, node in places}
+    if len(nodes) <= 1 and nodes <= fit:
+        return ""
+    where = "; ".join(f"{model} has its one process on {roster.name(node)}" for model, node in places[:NAMES_SHOWN])
+    return (
+        f"its models cannot meet on one worker, as a job needs ({where}): "
+        "deploy an app without state with `--workers N`, or run a job for each model"
     )
 
 

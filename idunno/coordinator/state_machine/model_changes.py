@@ -16,7 +16,13 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
 from idunno.coordinator.state_machine.schema.names import model_directory, tracking_name
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, deployer_of, versions_of
+from idunno.coordinator.state_machine.schema.records import (
+    NEVER_SERVED,
+    ModelRecord,
+    deployer_of,
+    has_one_process,
+    versions_of,
+)
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
 from idunno.coordinator.state_machine.state.block_references import model_blocks
@@ -136,8 +142,19 @@ def _update_references(machine: MachineState, model: str, old: list[ModelRecord]
 
 def _assign(machine: MachineState, command: c.Assign, caller: Caller) -> Done:
     machine.roster.node(command.node)
+    if _has_its_only_worker(machine, command):
+        return Done(changed=False)
     done = machine.registry.assign(command.model, command.version, command.node, machine.roster.name, machine.now_ms)
     return machine.emit_if(done, e.ModelChanged(command.model))
+
+
+def _has_its_only_worker(machine: MachineState, command: c.Assign) -> bool:
+    """Workers assign themselves too, so only the log can rule out a second process of an app."""
+    record = machine.registry.version(command.model, command.version)
+    if record is None or not has_one_process(record):
+        return False
+    present = set(machine.roster.present_nodes())
+    return any(worker.state != "failed" and worker.node in present for worker in record.workers)
 
 
 def _unassign(machine: MachineState, command: c.Unassign, caller: Caller) -> Done:

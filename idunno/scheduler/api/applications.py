@@ -213,6 +213,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     awaits_example: bool = False  # it has not passed the check on its example
     needs: Needs = ANY_NODE
     access: Access = NO_ACCESS
+    replication: str = ""
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

@@ -53,6 +53,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     must_answer: bool = False  # as in ModelRecord; below state machine version 8 it is not recorded
     access: Access = NO_ACCESS  # needs state machine version 8
     sealed_env: bytes = b""  # the values of `access.env_file`, from `secret.seal`
+    replication: str = ""  # as in ModelRecord; needs state machine version 9
 
     @property
     def is_guarded(self) -> bool:
@@ -92,6 +93,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     source: str = ""  # where it came from, such as "models:/churn/3"; "": from local files
     require: list[str] = []  # the labels that its nodes must have
     device: str = CPU  # cpu | gpu
+    one_process: bool = False  # it is a web app without replicas
 
 
 def outage_in_words(seconds: float) -> str:

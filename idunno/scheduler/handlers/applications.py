@@ -130,6 +130,7 @@ class ApplicationCalls:
             awaits_example=awaits_example(record),
             needs=record.needs,
             access=record.access,
+            replication=record.replication,
             history=_history(machine, serving),
             other_authors=_other_authors(machine, record, call.actor.name),
         )

@@ -39,6 +39,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models.hosted.replication import REPLICATION_SINCE, REPLICATIONS
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
@@ -80,7 +81,7 @@ WORKERS_MAX: Final = 10_000
 INTRODUCTION_S: Final = 1.5
 """How long a deploy waits for a node that fits: one that has just started reports its labels
 within that time."""
-LATER_FIELDS: Final = ("loading", "replay", "source", "require", "device")
+LATER_FIELDS: Final = ("loading", "replay", "source", "require", "device", "one_process")
 """Of ModelInfo. Clients of earlier releases do not send them back."""
 MODELS_MAX: Final = 5_000
 """The limit for deployed models: a worker receives the names of all its models in one response,
@@ -132,6 +133,7 @@ class ModelCalls(Handlers):
             (request.keep_owner, 7, "keeping a model's owner"),
             (request.has_example, 7, "checking an example"),
             (bool(request.access) or request.runtime == WEB, 8, "a web app, a secret or a port"),
+            (bool(request.replication), REPLICATION_SINCE, "an app with one process"),
         ):
             if is_used:
                 machine.roster.require_version(since, what)
@@ -169,6 +171,7 @@ class ModelCalls(Handlers):
             must_answer=request.must_answer and machine.roster.machine_version >= 8,
             access=request.access or NO_ACCESS,  # msgspec omits only the default itself, and 0.4.0 lacks the field
             sealed_env=request.sealed_env,
+            replication=request.replication,
             assign=(),
         )
         command = msgspec.structs.replace(command, assign=self._first_workers(command, actor.name))
@@ -210,7 +213,7 @@ class ModelCalls(Handlers):
         """Raises NotLeader."""
         leading = self._require_leader()
         nodes = [node for node in leading.holders.candidates(version, deployer) if node not in leading.dispatch.paused]
-        wanted = holders.workers_wanted(version.workers_wanted, version.workers_min, version.workers_max, len(nodes))
+        wanted = holders.workers_of(version, len(nodes))
         records = self._cluster.machine.registry.all_versions()
         load = holders.model_load(record for record in records if record.model != version.model)
         return holders.first_workers(wanted, nodes, load, self._cluster.machine.roster.zone)
@@ -348,6 +351,8 @@ def _check_deploy(request: DeployModel) -> None:
     ):
         if not 0 <= count <= WORKERS_MAX:
             raise InvalidArgument(f"{what} workers: {count} must be 0 to {WORKERS_MAX}")
+    if request.replication not in REPLICATIONS:
+        raise InvalidArgument(f"the replication {request.replication[:40]!r} is not known: upgrade the cluster")
     if request.workers_max and request.workers_min > request.workers_max:
         raise InvalidArgument(f"at least {request.workers_min} and at most {request.workers_max} workers is impossible")
     if request.rule is not None and request.trial is None:

@@ -6,7 +6,7 @@ from typing import Final
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, has_one_process
 from idunno.scheduler.core.common.messages import Key
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
@@ -16,6 +16,11 @@ from idunno.scheduler.leader.model_holders import ModelHolders
 
 INTERVAL_MS: Final = 1_000
 """The interval of decisions, and of the gateways' reports."""
+
+
+def _minimum(record: ModelRecord) -> int:
+    """The workers that keep it loaded. An app's only process may hold state, or work by itself."""
+    return 1 if has_one_process(record) else record.workers_min
 
 
 class Autoscaler:
@@ -37,7 +42,7 @@ class Autoscaler:
         if record is None:
             return
         self._serving[model] = record.version
-        if any(one.workers_min for one in registry.versions(model)):
+        if any(_minimum(one) for one in registry.versions(model)):
             self._with_minimum.add(model)
         if before is not None and before != record.version:
             self._dispatch.kept.transfer((model, before), (model, record.version))
@@ -102,7 +107,7 @@ class Autoscaler:
             need=switching.need(key),
             load_ms=switching.load_ms(*key) or 0,
             weight=record.weight / WEIGHT_ONE,
-            workers_min=record.workers_min,
+            workers_min=_minimum(record),
             work_s=queries * switching.query_us(*key) / 1e6,
             use=use,
             kept=kept,
@@ -110,6 +115,7 @@ class Autoscaler:
             yielded_ms=self._gave_way_ms.get(key, {}),
             move_targets=targets.intersection(self._holders.candidates(record, deployer_of(record))) - tried,
             is_confined=bool(record.needs),
+            has_one_process=has_one_process(record),
         )
 
     def _apply(self, change: Change, now_ms: int) -> None:

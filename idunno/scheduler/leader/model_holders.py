@@ -22,6 +22,7 @@ from idunno.coordinator.state_machine.schema.records import (
     ModelRecord,
     NodeRecord,
     deployer_of,
+    has_one_process,
 )
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import NetworkFor
@@ -180,6 +181,8 @@ class ModelHolders:
         fit = sorted(self._fit(record).intersection(roster.present_nodes()))
         able = set(self.unconfined.candidates(fit, roster, deployer, record.runtime)) - self._dispatch.paused
         workers = {worker.node for worker in record.workers} - failed
+        if has_one_process(record):
+            able &= workers
         return Holding(workers, failed, able, set(self.candidates(record, deployer)))
 
     def _fit(self, record: ModelRecord) -> set[NodeId]:

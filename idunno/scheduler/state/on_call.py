@@ -2,11 +2,13 @@
 from __future__ import annotations
 
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.records import has_one_process
 
 
 class ModelsOnCall:
     """Those with a minimum of workers, and those for which a load costs more than its time: an
-    application may return its default instead, and a canary is judged by its latency."""
+    application may return its default instead, a canary is judged by its latency, and an app with
+    one process loses its state."""
 
     def __init__(self, machine: ClusterStateMachine) -> None:
         self._machine = machine
@@ -15,5 +17,8 @@ class ModelsOnCall:
         registry, name = self._machine.registry, str(model)
         record = registry.find(name)
         return record is not None and bool(
-            record.workers_min or registry.rollout(name) or self._machine.applications.is_called(name)
+            record.workers_min
+            or has_one_process(record)
+            or registry.rollout(name)
+            or self._machine.applications.is_called(name)
         )

@@ -24,6 +24,7 @@ from idunno.coordinator.state_machine.schema.records import (
     ModelRecord,
     NodeRecord,
     WorkerRecord,
+    has_one_process,
     may_work,
     target_of,
     versions_of,
@@ -84,6 +85,7 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         updated=iso_time(record.created_ms),
         loading=is_loading(record),
         replay=replays.decode(record.replay),
+        one_process=has_one_process(record),
     )
 
 

@@ -98,7 +98,7 @@ class ModelHost:
         self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
         self._store, self._loader = store, loads
         self._code, self._exit_stack = code, AsyncExitStack()
-        self.has_one_process = False
+        self._shares_cores = False  # its engine does that itself, in one process
         self.device: DeviceUse | None = None  # what its last load on a GPU found
         self._signature_file: StoredSignature  # set by `_register`, which comes before all loads
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
@@ -128,6 +128,10 @@ class ModelHost:
     @property
     def is_stepwise(self) -> bool:
         return self.signature is not None and self.signature.stepwise
+
+    @property
+    def has_one_process(self) -> bool:
+        return self._shares_cores or self.processes.is_single
 
     @property
     def processes_max(self) -> int:
@@ -354,7 +358,7 @@ class ModelHost:
         environment = await self._exit_stack.enter_async_context(
             self._code.environment(self.assignment, files, self._load_allowed)
         )
-        self.has_one_process = of_kind.one_process or on_gpu
+        self._shares_cores = of_kind.one_process or on_gpu
         self.processes.set_up(of_kind, environment, network)
         content = f"{of_kind.name} {digest(files)}"
         if environment:  # the wheels are installed in it already

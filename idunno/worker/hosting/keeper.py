@@ -12,7 +12,7 @@ from typing import Final
 
 from idunno.base.tasks import is_set_within
 from idunno.scheduler.core.common.messages import Kept
-from idunno.worker.core.model_memory import Key
+from idunno.worker.core.model_memory import Key, Model
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import ModelLoader
 
@@ -52,6 +52,11 @@ class Keeper:
                 continue
             if (more := min(model.kept, host.processes_max) - model.processes) > 0:
                 host.grow(more)
-            while model.processes > max(1, model.kept) and self._loader.now_ms() >= model.task_ms + SPARE_MS:
+            while self._has_too_many(host, model):
                 if not await host.end_idle_process():
                     break
+
+    def _has_too_many(self, host: ModelHost, model: Model) -> bool:
+        if host.has_one_process:  # its settings may have changed
+            return model.processes > 1
+        return model.processes > max(1, model.kept) and self._loader.now_ms() >= model.task_ms + SPARE_MS

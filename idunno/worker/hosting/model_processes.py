@@ -39,6 +39,7 @@ class ModelProcesses:
     ) -> None:
         self._assignment, self._runners, self._cores, self._on_exit = assignment, runners, cores, on_exit
         self.count = 0  # busy and starting ones included
+        self.is_single = assignment.has_one_process  # as in the latest assignment
         self.idle: list[Runner] = []
         self.signatures: dict[Runner, Signature] = {}  # the one that each process uses
         self.spare: Spare | None = None  # what has the imports for the first process; None: nothing
@@ -69,6 +70,8 @@ class ModelProcesses:
 
     def maximum(self, now_ms: int) -> int:
         """The number of processes that fill the worker's cores, or that model.toml allows."""
+        if self.is_single:
+            return 1
         runner, is_due = self._main, not self._cores_used or now_ms >= self._cores_at_ms + MEASURE_MS
         if not self._cores.threads and runner is not None and self.count == 1 and runner.alive and is_due:
             self._cores_used, self._cores_at_ms = runner.cores_used or self._cores_used, now_ms

@@ -153,6 +153,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     must_answer: bool = False  # as in ModelRecord; only from state machine version 8 on
     access: Access = NO_ACCESS  # as in ModelRecord
     sealed_env: bytes = b""  # the values of `access.env_file`, as in SecretRecord
+    replication: str = ""  # as in ModelRecord; only from state machine version 9 on
 
 
 class Promote(Record, frozen=True, tag="promote"):

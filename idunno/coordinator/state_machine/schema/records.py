@@ -20,6 +20,7 @@ from idunno.jobs.datasets.spec import Receipt as Receipt
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.needs import ANY_NODE, Needs, Resources
+from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
@@ -249,6 +250,15 @@ class ModelRecord(Record, frozen=True):
     access: Access = NO_ACCESS  # from state machine version 8 on
     denied: str = ""  # why it may not have its `access` now (trust.py)
     is_writable: bool = False  # its code runs in a writable folder, as all do from state machine version 8 on
+    replication: str = ""  # see models/hosted/replication.py; from state machine version 9 on
+
+
+def has_one_process(record: ModelRecord) -> bool:
+    """Whether the version has one process in the whole cluster, which may hold state."""
+    if not record.replication:
+        return False
+    counts = WorkerCounts(record.workers_wanted, record.workers_min, record.workers_max)
+    return is_one_process(record.replication, counts)
 
 
 def awaits_example(record: ModelRecord) -> bool:

@@ -253,6 +253,7 @@ class Registry:
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
                 is_writable=machine_version >= 8,
+                replication=command.replication,
                 deployer="" if deployer == owner else deployer,
             ),
             name_of,

@@ -59,6 +59,7 @@ class Assignment(msgspec.Struct, frozen=True):
     needs: Needs = ANY_NODE  # as in ModelRecord: only this opens a sandbox for a GPU
     access: Access = NO_ACCESS  # as in ModelRecord
     is_writable: bool = False  # as in ModelRecord
+    has_one_process: bool = False  # in the whole cluster; this may change while the worker holds it
 
 
 class AskFiles(msgspec.Struct, frozen=True):

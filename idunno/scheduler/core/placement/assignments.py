@@ -21,7 +21,7 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import ModelRecord, awaits_example, deployer_of
+from idunno.coordinator.state_machine.schema.records import ModelRecord, awaits_example, deployer_of, has_one_process
 from idunno.scheduler.core.common.messages import Assignment, Key
 
 ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
@@ -33,8 +33,8 @@ class _Entry(msgspec.Struct, frozen=True):
     size: int  # bytes of `assignment` in a response
     bare_size: int  # the same without its files
     # Model, version, and since when a report of the worker is awaited; negative while others load
-    # first.
-    mark: tuple[str, int, int]
+    # first. Then whether it has one process.
+    mark: tuple[str, int, int, bool]
 
 
 class Rank(NamedTuple):
@@ -140,6 +140,7 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False) -> Assignmen
         awaits_example=awaits_example(record),
         needs=record.needs,
         is_writable=record.is_writable,
+        has_one_process=has_one_process(record),
     )
 
 
@@ -151,7 +152,7 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
     later = msgspec.structs.replace(assignment, load=False)
 
     def entry(sent: Assignment, since_ms: int) -> _Entry:
-        return _Entry(sent, size, bare_size, (record.model, record.version, since_ms))
+        return _Entry(sent, size, bare_size, (record.model, record.version, since_ms, sent.has_one_process))
 
     ready = entry(msgspec.structs.replace(assignment, is_reported=True), 0)
     entries: dict[NodeId, _Entry] = {}

@@ -17,6 +17,7 @@
 #         command is right on its own.
 # Rule 8: Zones count before load. A version that is unevenly spread gets one worker too many, and
 #         rule 6 takes one from its fullest zone.
+# Rule 9: A version with one process keeps its worker while that is present, eligible or not.
 from __future__ import annotations
 
 from collections import Counter
@@ -26,8 +27,9 @@ from typing import Final, TypeAlias
 import msgspec
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
-from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRecord, WorkerRecord
+from idunno.coordinator.state_machine.schema.commands import Assign, Deploy, Unassign
+from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRecord, WorkerRecord, has_one_process
+from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
 ZoneOf: TypeAlias = Callable[[NodeId], str]
 FEW_NODES: Final = 5
@@ -61,6 +63,12 @@ def workers_wanted(wanted: int, workers_min: int, workers_max: int, nodes: int) 
     """How many workers a model gets: `wanted`, or else all `nodes`, within its limits."""
     count = max(wanted or nodes, workers_min)
     return max(1, min(count, workers_max) if workers_max else count)
+
+
+def workers_of(version: ModelRecord | Deploy, nodes: int) -> int:
+    """How many workers the version gets, of so many eligible `nodes`."""
+    counts = WorkerCounts(version.workers_wanted, version.workers_min, version.workers_max)
+    return 1 if is_one_process(version.replication, counts) else workers_wanted(*counts, nodes)
 
 
 def spread(nodes: Iterable[NodeId], zone: ZoneOf, beside: Iterable[NodeId] = ()) -> list[NodeId]:
@@ -116,7 +124,7 @@ def changes(
     `paused`: nodes that get no work. `moves_from`: the first to go if there are too many.
     """
     workers = _classify(record, nodes, present, paused)
-    wanted = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(nodes))
+    wanted = workers_of(record, len(nodes))
     known = {worker.node for worker in record.workers if worker.node in present}
     absent = {worker.node for worker in workers.absent}
     taken = {*known, *absent, *paused}
@@ -131,7 +139,7 @@ def changes(
         commands.append(Unassign(record.model, record.version, worker.node, why))
 
     have = len(workers.active)
-    places = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(nodes) + len(absent))
+    places = workers_of(record, len(nodes) + len(absent))
     for worker in workers.absent:
         if have < wanted and unused:
             node = unused.pop(0)
@@ -160,6 +168,10 @@ def changes(
     if works and ready >= min(wanted, have):
         for worker in workers.draining:
             unassign(worker, f"{name(worker.node)} is the scheduler now, and {ready} workers are ready without it")
+    if ready and has_one_process(record):
+        for worker in record.workers:
+            if worker.state == "failed":  # it cannot try again, so its failure would stay for ever
+                unassign(worker, "another worker has the version's one process")
     if ready == have > wanted:
         by_load = sorted(active, key=lambda node: (node not in paused, node != moves_from, -load.get(node, 0)))
         best_first = sorted(spread(reversed(by_load), zone), key=lambda node: node in paused)
@@ -193,7 +205,7 @@ def _classify(record: ModelRecord, nodes: list[NodeId], present: set[NodeId], pa
         elif worker.state == "failed":
             if worker.node in nodes and worker.node not in paused:
                 groups.failed.append(worker)
-        elif worker.node in nodes:
+        elif worker.node in nodes or has_one_process(record):
             groups.active.append(worker)
         else:
             groups.draining.append(worker)

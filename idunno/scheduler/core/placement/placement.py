@@ -73,6 +73,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     yielded_ms: Mapping[NodeId, int] = {}  # when it last yielded to another version
     move_targets: Set[NodeId] = frozenset()
     is_confined: bool = False  # by what it requires of nodes
+    has_one_process: bool = False  # a move would lose its state
 
     @property
     def has_requests(self) -> bool:
@@ -207,7 +208,9 @@ class _Plan:
             if self._claim(version, node):
                 self._keep(version, node, 1, why)
                 return
-        if hot:
+        if hot and version.has_one_process:
+            self.changes.append(Shortage(version.key, f"{why}; if the app keeps no state, `--workers N` would help"))
+        elif hot:
             limit = ", or a deploy that allows it more workers" if version.move_targets else ""
             another = "another node that has what it requires" if version.is_confined else "another worker"
             remedy = self._memory_hint(version) if candidates else another
@@ -228,7 +231,7 @@ class _Plan:
                 return
 
     def move(self, version: Version) -> None:
-        if not version.move_targets or version.in_cooldown(self._now_ms):
+        if version.has_one_process or not version.move_targets or version.in_cooldown(self._now_ms):
             return
         shared = sorted(version.holders) if version.work_s * 1000 >= WINDOW_MS else self._overloaded(version)
         free = sorted(n for n in version.move_targets if self._has_room(version, n) and not self._busy_on(n))

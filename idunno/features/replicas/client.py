@@ -1,0 +1,128 @@
+"""Chooses between one process and replicas for a new version of a web app, and says why."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, NamedTuple
+
+from idunno.base.errors import Incompatible, NotFound
+from idunno.client.connection.base import Base
+from idunno.models.hosted.replication import FREE, INHERITED, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
+from idunno.models.hosted.web import WEB
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import Launch, launch_in
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
+
+HOW_TO_REPLICATE: Final = "if it keeps no state in memory or files, deploy it with `--workers N` for replicas"
+REPLICATED: Final = "the app gets replicas, which share no memory or files"
+ONE_IN_COMMAND: Final = "its command asks for one worker"
+
+
+class Choice(NamedTuple):
+    """How a version is deployed, and what its deployer is told."""
+
+    replication: str
+    counts: WorkerCounts
+    note: str = ""
+    warning: str = ""
+
+
+def choose(launch: Launch, processes: int, counts: WorkerCounts, *, was_replicated: bool = False) -> Choice:
+    """The choice for an app. `processes`: as in its model.toml."""
+    if processes == 1 and counts.allow_only_one:
+        return Choice(SINGLE, counts, "the app gets one process, because of `processes = 1` and `--workers 1`")
+
+    own_promise = _own_promise(launch, processes)
+    if promise := _promise_in(counts) or own_promise:
+        replication = FREE if own_promise else SINGLE
+        if launch.workers == 1:
+            return Choice(replication, counts, warning=f"{REPLICATED}, because of {promise}, although {ONE_IN_COMMAND}")
+        how = "for one process, deploy it with `--workers 1`, and `processes = 1` in model.toml"
+        return Choice(replication, counts, f"{REPLICATED}, because of {promise}; {how}")
+
+    if was_replicated and not counts.allow_only_one:
+        conflict = ONE_IN_COMMAND if launch.workers == 1 else "nothing promises that it keeps no state"
+        warning = (
+            f"{REPLICATED}, because the serving version has them, although {conflict}: "
+            "deploy it with `--workers 1` for one process, or with `--workers N` to confirm the replicas"
+        )
+        return Choice(INHERITED, counts, warning=warning)
+
+    reason = f", because {ONE_IN_COMMAND}" if launch.workers == 1 else ""
+    return Choice(SINGLE, counts, f"the app gets one process{reason}; {HOW_TO_REPLICATE}")
+
+
+def _own_promise(launch: Launch, processes: int) -> str:
+    """The promise that is stored with the version's files; "": there is none."""
+    if processes > 1:
+        return f"`processes = {processes}` in model.toml"
+    if launch.workers > 1:
+        return "the several workers of its command"
+    if launch.route and launch.workers != 1:
+        return "`--route`"
+    return ""
+
+
+def _promise_in(counts: WorkerCounts) -> str:
+    if not counts.ask_for_several:
+        return ""
+    options = zip(("--workers", "--min-workers", "--max-workers"), counts, strict=True)
+    return next(f"`{flag} {count}`" for flag, count in options if count > 1)
+
+
+def choice_for(found: FoundModel, counts: WorkerCounts, *, was_replicated: bool = False) -> Choice:
+    """The choice for a model of any kind. Raises InvalidArgument, OSError."""
+    if found.runtime != WEB:
+        return Choice(FREE, counts)
+    entry = next(file for file in found.files if file.name == ENTRY)
+    launch = launch_in(entry.path.read_bytes() if entry.path else entry.content)
+    return choose(launch, found.settings().processes, counts, was_replicated=was_replicated)
+
+
+def counts_of(stored: StoredModel) -> WorkerCounts:
+    return WorkerCounts(stored.settings.workers, stored.settings.workers_min, stored.settings.workers_max)
+
+
+def is_replicated_app(stored: StoredModel) -> bool:
+    """Whether it serves as an app that may be on several workers."""
+    counts = counts_of(stored)
+    if stored.runtime != WEB or not stored.history.serving or counts.allow_only_one:
+        return False
+    return not is_one_process(stored.replication, counts)
+
+
+async def choice_in_cluster(
+    client: Base, model: str, found: FoundModel, counts: WorkerCounts, *, is_declared: bool
+) -> Choice:
+    """The choice for the next version of `model`. `is_declared`: by a cluster file."""
+    if found.runtime != WEB:
+        return Choice(FREE, counts)
+    try:
+        was_replicated = is_replicated_app(await client._call(STORED_MODEL, ByVersion(model)))
+    except NotFound:
+        was_replicated = False
+    choice = await asyncio.to_thread(choice_for, found, counts, was_replicated=was_replicated)
+    if choice.replication != FREE:
+        try:
+            await client._check_upgraded(REPLICATION_SINCE, "an app with one process")
+        except Incompatible:
+            settings = await asyncio.to_thread(found.settings)
+            return before_upgrade(choice, settings.processes, is_declared=is_declared)
+    return choice
+
+
+def before_upgrade(choice: Choice, processes: int, *, is_declared: bool) -> Choice:
+    """The nearest choice for a cluster that cannot record a replication yet."""
+    if not is_one_process(choice.replication, choice.counts):
+        return choice._replace(replication=FREE)
+    # The next `apply` would undo a count that its file does not state.
+    counts = choice.counts if is_declared else choice.counts._replace(wanted=1)
+    if not counts.allow_only_one:
+        differs = "it gets replicas, unless the cluster file has `workers = 1` and model.toml has `processes = 1`"
+    elif processes != 1:
+        differs = "it gets one worker, which adds processes under load unless model.toml has `processes = 1`"
+    else:
+        differs = "its process may be moved or unloaded, which loses its state"
+    warning = f"the app is kept to one process only if you deploy it again after `idunno upgrade`; until then {differs}"
+    return Choice(FREE, counts, warning=warning)
