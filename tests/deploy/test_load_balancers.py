@@ -13,6 +13,7 @@ import ssl
 import subprocess
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 
@@ -37,6 +38,26 @@ def stream(query: str):
     for word in query.split():
         time.sleep(0.02)
         yield word
+"""
+BALANCER = "10.0.0.9"
+SHOP = """
+import asyncio, collections, fastapi
+app, orders = fastapi.FastAPI(), collections.Counter()
+
+@app.post("/orders/{name}")
+async def insert(name: str, status: int = 200, hang: bool = False):
+    orders[name] += 1
+    if hang and orders[name] == 1:
+        await asyncio.sleep(10)
+    return fastapi.Response(status_code=status)
+
+@app.get("/orders/{name}")
+async def count(name: str):
+    return orders[name]
+
+@app.get("/caller")
+async def caller(request: fastapi.Request):
+    return request.client.host
 """
 
 
@@ -121,18 +142,27 @@ class Site:
             return client.send("GET", path)[0]
         return None
 
+    def worker_of(self, model):
+        return next(row["workers"][0] for row in self.cluster.json("models") if row["model"] == model)
+
+    def ask_shop(self, host, port, method, path, **headers):
+        with closing(Client(self.ca_file, host, port, self.key)) as client:
+            return client.send(method, f"/web/shop{path}", **headers)
+
     def wait_for(self, name, status, path="/readyz"):
         until(lambda: self.status(address_of(name), 8443, path) == status, f"{status} from {name}", timeout_s=90)
 
     def haproxy(self, port, change=str):
         path = self.folder / f"haproxy-{port}.cfg"
-        path.write_text(change(self.example("haproxy").replace("bind :443", f"bind :{port}")))
+        text = self.example("haproxy").replace("bind :443", f"bind :{port}")
+        path.write_text(change(text.replace("default-server", f"default-server source {BALANCER}")))
         return running(program("haproxy"), "-db", "-f", path)
 
     def nginx(self):
         folders = "".join(f"{one}_temp_path {one};" for one in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         head = "daemon off; user root; pid nginx.pid; events {}"
-        (self.folder / "nginx.conf").write_text(f"{head} http {{ access_log off; {folders}\n{self.example('nginx')} }}")
+        settings = f"access_log off; proxy_bind {BALANCER}; {folders}"
+        (self.folder / "nginx.conf").write_text(f"{head} http {{ {settings}\n{self.example('nginx')} }}")
         return running(program("nginx"), "-p", self.folder, "-e", "nginx.log", "-c", "nginx.conf")
 
 
@@ -140,16 +170,19 @@ class Site:
 def site(tmp_path_factory):
     folder = tmp_path_factory.mktemp("balancers")
     (folder / "writer.py").write_text(WRITER)
+    (folder / "shop").mkdir()
+    (folder / "shop" / "main.py").write_text(SHOP)
     with pytest.MonkeyPatch.context() as patch, own_network(), ExitStack() as stack:
         patch.setattr(forks, "is_enabled", lambda: False)  # their server is in another namespace
         cluster = stack.enter_context(Cluster(3))
         cluster.down()
         for name in cluster.names():
             path = cluster.directory / name / "node.toml"
-            others = re.sub(r"(?m)^(http|http_names|unready_s) =.*\n", "", path.read_text())
+            others = re.sub(r"(?m)^(http|http_names|http_trusted_proxies|unready_s) =.*\n", "", path.read_text())
             path.write_text(others + example("toml").replace("0.0.0.0", address_of(name)))  # they share a machine
         cluster.up()
         cluster.look("deploy", "writer", str(folder / "writer.py"), "--workers", "2", "--timeout", "90")
+        cluster.look("deploy", "shop", str(folder / "shop"), "--timeout", "90")
         made = Site(cluster, folder)
         stack.enter_context(made.nginx())
         stack.enter_context(made.haproxy(HAPROXY))
@@ -201,6 +234,44 @@ def load(site, ports, kinds):
     assert not failures
 
 
+@pytest.mark.parametrize("port", [NGINX, HAPROXY])
+@pytest.mark.parametrize("status", [500, 502, 503, 504])
+def test_a_post_that_a_web_app_fails_is_not_repeated(site, port, status):
+    path = f"/orders/{port}-{status}"
+    assert site.ask_shop("127.0.0.1", port, "POST", f"{path}?status={status}")[0] == status
+    assert site.ask_shop("127.0.0.1", port, "GET", path) == (200, "1")
+
+
+def test_only_the_balancer_tells_a_web_app_its_caller(site):
+    claim = {"X-Forwarded-For": "192.0.2.1"}
+    for port in (NGINX, HAPROXY):
+        assert site.ask_shop("127.0.0.1", port, "GET", "/caller", **claim) == (200, '"127.0.0.1"')
+    assert site.ask_shop("10.0.0.1", 8443, "GET", "/caller", **claim) == (200, '"10.0.0.1"')
+
+
+def test_a_post_to_a_web_app_is_not_repeated_when_its_connection_breaks(site):
+    holder = site.worker_of("shop")
+    other = next(name for name in site.cluster.names() if name != holder)
+    ports = {f"/orders/cut-{port}-{number}": port for port in (NGINX, HAPROXY) for number in range(6)}
+
+    def counts():
+        return {site.ask_shop(address_of(holder), 8443, "GET", path)[1] for path in ports}
+
+    with ThreadPoolExecutor(len(ports)) as pool:  # they are open together, so each node gets some
+        posts = [
+            (port, pool.submit(site.ask_shop, "127.0.0.1", port, "POST", f"{path}?hang=1"))
+            for path, port in ports.items()
+        ]
+        until(lambda: counts() == {"1"}, "the orders")
+        site.cluster.kill(other)
+    assert counts() == {"1"}
+    assert {port for port, post in posts if post.result()[0] == 502} == {NGINX, HAPROXY}
+    for port in (NGINX, HAPROXY) * 3:  # a node that takes no connection is still passed over
+        assert site.ask_shop("127.0.0.1", port, "POST", "/orders/later")[0] == 200
+    site.cluster.start_node(other)
+    site.wait_for(other, 200)
+
+
 def test_no_request_or_stream_fails_while_the_nodes_roll(site):
     cluster = site.cluster
     with load(site, (NGINX, HAPROXY, WITHOUT_RETRIES), (Client.predict, Client.stream)) as progress:
@@ -214,7 +285,7 @@ def test_no_request_or_stream_fails_while_the_nodes_roll(site):
 
 
 def test_no_request_fails_when_a_node_is_killed(site):
-    name = site.cluster.json("models")[0]["workers"][0]
+    name = site.worker_of("writer")
     with load(site, (NGINX, HAPROXY), (Client.predict,)) as progress:
         site.cluster.kill(name)
         progress()
@@ -223,7 +294,7 @@ def test_no_request_fails_when_a_node_is_killed(site):
 
 
 def test_the_last_node_is_still_used_without_a_quorum(site):
-    last = site.cluster.json("models")[0]["workers"][0]
+    last = site.worker_of("writer")
     with closing(Client(site.ca_file, address_of(last), 8443, site.key)) as client:
         client.predict("first")
     for name in set(site.cluster.names()) - {last}:

@@ -61,6 +61,8 @@ class Address(msgspec.Struct, frozen=True):
     """It takes a key even if it is on loopback."""
     public: str = ""
     """Of a web app's address: it takes no key at all, and serves only this owner's app."""
+    trusted_proxies: str = "127.0.0.1"
+    """As `http_trusted_proxies` in node.toml."""
 
 
 class ValidKeys(msgspec.Struct, frozen=True, tag="keys"):

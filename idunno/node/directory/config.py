@@ -18,6 +18,7 @@ from idunno.base.toml_writer import toml_value
 from idunno.features.gpus.core.settings import GpuSettings, parse_settings
 from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP
 from idunno.gateway.http.cors import parse_origins
+from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.protocols.registry import check_protocol
 from idunno.models.hosted.needs import checked_labels
 from idunno.node.system.disk import replace_file
@@ -122,6 +123,10 @@ class NodeConfig:
     http_origins: str = ""
     """The origins of web pages that may call the HTTP addresses (CORS), comma-separated, such as
     "https://app.example.com". Wildcards are not allowed."""
+    http_trusted_proxies: str = "127.0.0.1"
+    """The proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` set the client and the scheme
+    that a web app sees: IP addresses and networks such as 10.0.0.0/24, comma-separated or as a
+    list. Empty means none."""
     http_require_keys: bool = False
     """Whether loopback HTTP addresses require a key too, as other addresses do. Set it if a proxy
     or a tunnel forwards to one. Health checks need no key."""
@@ -187,6 +192,7 @@ class NodeConfig:
         self.gpu_settings()
         http_addresses(self.http)
         parse_origins(self.http_origins)
+        TrustedProxies(self.http_trusted_proxies)
         if bool(self.http_certificate) != bool(self.http_key):
             raise InvalidArgument(f"http_certificate and http_key must be set together: {CONFIG_FILE} has only one")
 
@@ -300,7 +306,7 @@ def load_config(directory: Path) -> NodeConfig:
         if key not in known:
             raise InvalidArgument(f"{path}: unknown field {key!r}; the known fields are {', '.join(known)}")
         if (
-            key in ("labels", "gpus", "http", "http_names")
+            key in ("labels", "gpus", "http", "http_names", "http_trusted_proxies")
             and isinstance(value, list)
             and all(isinstance(one, str) for one in value)
         ):

@@ -92,6 +92,7 @@ class Serving:
                 page_origins,
                 config.http_require_keys,
                 entry.public,
+                config.http_trusted_proxies,
             )
             for entry, one in zip(http_addresses(config.http), sockets, strict=True)
         ]

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.features.tracing.core.propagation import from_headers
 from idunno.gateway.http.errors import BadGateway
+from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.calls import OpenCall
 from idunno.gateway.inference.core.request import Body, Outputs
@@ -23,8 +24,6 @@ from idunno.models.hosted.web import Headers, WebRequest
 
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
 """For all errors at a public address. The true one may name nodes, users or the app's code."""
-LOCAL_PROXY: Final = "127.0.0.1"
-"""As under uvicorn, only a client at this address may say for whom it forwards."""
 
 
 class Exchange(WebClientRequest):
@@ -40,16 +39,17 @@ class Exchange(WebClientRequest):
         caller, traceparent = request.user or connection.client, from_headers(request.headers)
         super().__init__(service, endpoint, Body(request.body), connection, caller, request.began, traceparent)
 
-    def forward(self, head: WebRequest) -> None:
+    def forward(self, head: WebRequest, proxies: TrustedProxies) -> None:
         """`head` lacks what depends on the connection or the body."""
         request, headers, scheme = self._request, head.headers, head.scheme
         client, server = request.connection.addresses
         if b"transfer-encoding" in request.headers:  # a WSGI app reads no body without a length
             headers = [*headers, (b"content-length", b"%d" % len(request.body))]
-        if client[0] == LOCAL_PROXY:
+        if client[0] in proxies:
             scheme = "https" if request.headers.get(b"x-forwarded-proto") == b"https" else scheme
-            if forwarded := request.headers.get(b"x-forwarded-for", b"").rpartition(b",")[2].strip():
-                client = forwarded.decode("latin-1"), 0
+            forwarded_for = request.headers.get(b"x-forwarded-for")
+            if forwarded_for and (host := proxies.client_in(forwarded_for)):
+                client = host, 0
         self._root = head.root_path.encode()
         request.on_disconnect, request.on_drain = self.cancel, self.resume
         self.submit(replace(head, headers=headers, scheme=scheme, client=client, server=server))

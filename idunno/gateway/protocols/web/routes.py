@@ -16,6 +16,7 @@ from idunno.gateway.control.messages import WEB_APP, Address
 from idunno.gateway.http.connection import DECLINED_UPGRADE, HTTP_1_0
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.guard import Guard
+from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.http.request import TEXT, Handler, Request, Router
 from idunno.gateway.http.router import FOR_PREDICT, Action, HttpRoute
 from idunno.gateway.inference.service import InferenceService
@@ -36,6 +37,7 @@ class WebRouter:
         self._service, self._access, self._guard, self._public = service, access, guard, address.public
         self._model = address.protocol.removeprefix(WEB_APP) if address.protocol.startswith(WEB_APP) else ""
         self._scheme = "https" if address.is_open else "http"
+        self._proxies = TrustedProxies(address.trusted_proxies)
         self._needs_key = address.is_open or address.requires_keys
         path = "/{path}" if self._model else "/web/{model}/{path}"
         self.route = HttpRoute("ANY", path, self._serve, Role.USER, allow=FOR_PREDICT)
@@ -93,7 +95,7 @@ class WebRouter:
             return wait_for_signature(request, partial(self._serve, model=model, head=head))
         if route.signature is not None and route.signature.kind != WEB:
             raise NotFound(f"{model} is not a web app: post rows to /models/{model} at idunno's own address")
-        return Exchange(self._service, request, endpoint).forward(head)
+        return Exchange(self._service, request, endpoint).forward(head, self._proxies)
 
 
 def _check_supported(request: Request) -> None:
