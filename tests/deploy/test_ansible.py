@@ -34,7 +34,7 @@ PIP_ARGS = ["--no-index", "--find-links=/srv/wheels"]
 TOKEN = re.compile(r"idunno-[a-z2-7]{100}")
 SECRET = "hush \"$HOME\" \\ 100% 'é'"
 RUN_S = 1500
-PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "5eb4f59e"
+PREVIOUS, PREVIOUS_COMMIT = "0.5.0", "d084fe5d"
 
 
 def build_wheel(source, folder):

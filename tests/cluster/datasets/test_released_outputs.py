@@ -1,4 +1,4 @@
-"""Outputs of the previous release are continued, before and after `idunno upgrade`."""
+"""Outputs of release 0.4.0 are continued, before and after `idunno upgrade`."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ import pytest
 import idunno
 from tests.cluster.datasets.conftest import Lake
 from tests.cluster.harness import TOP
-from tests.cluster.membership.old_releases import PREVIOUS_COMMIT, Mixed, old_release
+from tests.cluster.membership.old_releases import Mixed, old_release
 
 pytestmark = pytest.mark.cluster
 
+UNTYPED_KEYS_COMMIT = "5eb4f59e046e353c9e367288d37c86a4d3d7a3bb"
+"""Release 0.4.0, the last that read boolean and date keys as text."""
 KEYS = "city=Ulm/month=03/on=2026-03-01/vip=false"
 JOBS = [
     ("parquet", "cells", {"keep_all": True}),
@@ -48,7 +50,7 @@ def test_outputs_are_continued_with_the_same_types_unless_they_were_wrong(tmp_pa
             assert (report.scored, report.unchanged) == (1, number), JOBS[at]
             assert content(lake.output / lake.parts()[-1]) == content(lake.output / lake.parts()[0]), JOBS[at]
 
-    with Mixed(1, old_release(tmp_path / "old", PREVIOUS_COMMIT)) as cluster:
+    with Mixed(1, old_release(tmp_path / "old", UNTYPED_KEYS_COMMIT)) as cluster:
         with idunno.connect(cluster.directory) as client:
             client.add_location(f"file://{root}/", write=f"file://{root}/")
             night(client, 0)

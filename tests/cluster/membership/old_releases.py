@@ -15,7 +15,7 @@ from idunno.base.errors import IdunnoError
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import TOP, Cluster, until
 
-PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "5eb4f59e046e353c9e367288d37c86a4d3d7a3bb"
+PREVIOUS, PREVIOUS_COMMIT = "0.5.0", "d084fe5d0305b8439bd72b9f95eb5ee103095d04"
 
 
 def git(*words: str) -> bytes:

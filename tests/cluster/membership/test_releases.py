@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 
 LAST_COMMIT_BEFORE = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 """The last one on main of machine version 6: release 0.3.0."""
-assert STATE_MACHINE_VERSION == 8, "a new machine version: PREVIOUS is another one now"
+assert STATE_MACHINE_VERSION == 9, "a new machine version: PREVIOUS is another one now"
 
 ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
 MODEL = "import time\n\ndef predict(batch):\n    time.sleep(0.05)\n    return batch[:, 0] * 2\n"
@@ -115,7 +115,7 @@ def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path:
         cluster.led_by(["n1", "n2"], old)
         advance(cluster, job, "n3")
         check_jobs_after_upgrade(cluster, lake, job)  # both releases have these
-        with idunno.connect(cluster.directory / "n1") as client:  # the old node could not read that flag in the log
+        with idunno.connect(cluster.directory / "n1") as client:  # the old node must be able to read this deploy in the log
             client.deploy("double", tmp_path / "double.py", workers=3, must_answer=True)
         check_both_clients(cluster, [VERSION, VERSION, PREVIOUS])
         cluster.restart("n2", old)  # and back

@@ -42,6 +42,13 @@ DIGESTS_7 = {
     2000: "5b36e2a83f514be73230ad269235cfb2090eceeac48883a078d84f4daa27cdf5",
     3034: "8537166ebfebe791530ecab306f2e6f0e494db4da223b250a430eaa8265697a6",
 }
+LOG_8 = LOG.with_name("version-8.log.xz")
+"""A random history by release 0.5.0, up to version 8."""
+DIGESTS_8 = {
+    1000: "d28d07379ec3ab91419b89215e4311c4ece6917fd8515e44b1c2ac4bae685a27",
+    2000: "2a28a185cb57f0c62719fe72ed75af45fb0c88b0004cf04ed08a188d33a58bfa",
+    3000: "58052cd0eb8c717eba226dadbbfafc57be94c3b4627ffc2b7ce032684fefa8fc",
+}
 
 
 def _log(path: Path = LOG) -> list[bytes]:
@@ -50,8 +57,8 @@ def _log(path: Path = LOG) -> list[bytes]:
 
 @pytest.mark.parametrize(
     ("path", "digests", "version"),
-    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7)],
-    ids=["4", "6", "7"],
+    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7), (LOG_8, DIGESTS_8, 8)],
+    ids=["4", "6", "7", "8"],
 )
 def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:
     whole, restored = ClusterStateMachine(), ClusterStateMachine()
