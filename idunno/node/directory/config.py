@@ -362,5 +362,7 @@ def save_config(directory: Path, config: NodeConfig) -> None:
             del settings[name]
     if config.model_network == "granted":  # likewise
         del settings["model_network"]
+    if config.http_trusted_proxies == "127.0.0.1":  # likewise
+        del settings["http_trusted_proxies"]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

@@ -407,7 +407,7 @@ class ChildRunner:
             return await self._read_within(timeout_s)
         except TimeoutError:
             slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
-            if stoppable and await self._try_stop():
+            if stoppable and await self._try_stop(STOP_S):
                 raise ModelFailed(f"{slow}stopped") from None
             self._kill_with_stack()
             await self._exited.wait()
@@ -420,7 +420,11 @@ class ChildRunner:
             await self._reap()
             raise self._death_error() from None
         except asyncio.CancelledError:
-            if not stoppable or not await self._try_stop():
+            if self._is_web:  # a kill would lose the app's state and open requests, so its rows may finish
+                is_idle = await self._try_stop(STOP_S + self._call_s)
+            else:
+                is_idle = stoppable and await self._try_stop(STOP_S)
+            if not is_idle:
                 self._abandon()
             raise
         except BaseException:
@@ -451,11 +455,11 @@ class ChildRunner:
         self._header = b""
         return control.decode_response(payload)
 
-    async def _try_stop(self) -> bool:
+    async def _try_stop(self, timeout_s: float) -> bool:
         """Ask the process to stop its task. Returns whether it did, and is idle."""
         try:
             self._stdin.write(control.encode(Stop()))
-            async with asyncio.timeout(STOP_S):
+            async with asyncio.timeout(timeout_s):
                 await self._read_response()
         except (TimeoutError, DecodeError, asyncio.IncompleteReadError, ConnectionError) as error:
             log.info("model not stopped", extra={"model": self._model, "error": str(error)})

@@ -115,7 +115,9 @@ def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path:
         cluster.led_by(["n1", "n2"], old)
         advance(cluster, job, "n3")
         check_jobs_after_upgrade(cluster, lake, job)  # both releases have these
-        with idunno.connect(cluster.directory / "n1") as client:  # the old node must be able to read this deploy in the log
+        with idunno.connect(
+            cluster.directory / "n1"
+        ) as client:  # the old node must be able to read this deploy in the log
             client.deploy("double", tmp_path / "double.py", workers=3, must_answer=True)
         check_both_clients(cluster, [VERSION, VERSION, PREVIOUS])
         cluster.restart("n2", old)  # and back

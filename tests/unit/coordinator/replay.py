@@ -199,6 +199,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
                 keep_owner=is_new,
                 has_example=is_new,
                 must_answer=is_new and world.machine.roster.machine_version >= 8,
+                replication="single" if is_new and world.machine.roster.machine_version >= 9 else "",
                 fingerprint=str(at % 5) * is_new,
             ),
             person,

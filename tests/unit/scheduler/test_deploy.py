@@ -196,3 +196,19 @@ def test_the_pauses_between_setups_that_fail_double_until_one_succeeds() -> None
 def test_zones_count_before_load(workers: str, away: int, paused: tuple[int, ...], expected: str) -> None:
     able = [number for number in (1, 2, 3, 4) if number != away]
     assert moves(model(workers, wanted=2), able, able, {3: 5, 4: 6}, paused=paused, zones="-aabb") == expected
+
+
+@pytest.mark.parametrize(
+    ("workers", "present", "expected"),
+    [
+        ("", [0, 1, 2], "+1"),
+        ("2r", [0, 1, 2], ""),
+        ("0r", [0, 1, 2], ""),  # its node has become the scheduler
+        ("3r", [0, 1, 2], "+1 -3"),
+        ("1f", [0, 1, 2], "+2"),
+        ("1f 2r", [0, 1, 2], "-1"),
+    ],
+)
+def test_an_app_with_one_process_moves_only_if_it_must(workers: str, present: list[int], expected: str) -> None:
+    record = msgspec.structs.replace(model(workers), replication="single")
+    assert moves(record, [1, 2], present, zones="abcd") == expected
