@@ -140,7 +140,7 @@ def test_it_starts_elsewhere_when_its_node_dies_and_stays_there(cluster, client,
     cluster.kill(node)
     until(lambda: ready(client, "clock") not in ([], [node]), "another worker", timeout_s=90)
     cluster.start_node(node)
-    until(lambda: all(one["state"] == "active" for one in cluster.members()), "the node's return")
+    until(lambda: all(one["http"] for one in cluster.members()), "the node's return")
     cluster.command("status", "--check", "--wait", "60", where=str(cluster.directory / node))
     until(starts, "its start without a request")
     assert len(processes(cluster, "clock")) == 1
