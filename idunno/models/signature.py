@@ -192,6 +192,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     processes: int = 0  # the most on a worker, from model.toml; 0: as many as fill its cores
     variables: tuple[str, ...] = ()  # the names of its environment variables that are not secret
     in_place: bool = False  # its process compiles single estimators, whichever code calls them
+    own_defaults: bool = False  # its libraries do not prefer lent packages; False: stored by a release where they did
 
     @property
     def image(self) -> ImagePreprocessing | None:

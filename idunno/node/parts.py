@@ -35,6 +35,7 @@ from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.locations.service.service import LocationService
 from idunno.features.model_logs.service import ModelLogService
 from idunno.features.notebook.service import ExampleService
+from idunno.features.refusals.service import RefusalService
 from idunno.features.replay.service import ReplayService
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.secrets.service.handlers import SecretService
@@ -266,6 +267,7 @@ class Parts:
         )
         replays = ReplayService(self.context)
         ModelLogService(self.context)
+        RefusalService(self.context)
         serve_parts(self.context)
         self._make_datasets(stored)
         self.secret_keys = KeyRing(self.context)

@@ -29,11 +29,14 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed, RowsInteract
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
 from idunno.features.drift.runner import Sampler
 from idunno.features.gpus.runner.sessions import GpuLoad
+from idunno.features.refusals.runner.hooks import watch_refusals
 from idunno.features.replay.runner import Outputs, Recorder, replay
 from idunno.features.secrets.runner import published, set_variables
 from idunno.inputs.tensors.feeds import Group
@@ -88,6 +91,7 @@ from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.spinning import Spinner
 from idunno.runner.watchdog import Watchdog
 from idunno.sandbox.child.launcher import PACKAGES
+from idunno.sandbox.child.packages import keep_own_defaults
 
 if TYPE_CHECKING:
     from idunno.runner.datasets.splits import Splits
@@ -219,6 +223,9 @@ class ModelRunner:
         _prepare(request)
         began_s = _unhindered_s()
         is_new = request.signature is None
+        own_defaults = PACKAGES in os.environ and (request.signature is None or request.signature.own_defaults)
+        if own_defaults:
+            keep_own_defaults(os.environ[PACKAGES])
         on_gpu = None if request.gpu is None else GpuLoad(request.gpu)
         model = load_model(
             request.runtime,
@@ -233,7 +240,8 @@ class ModelRunner:
             to_gpu=None if on_gpu is None else on_gpu.move,
         )
         if is_new and kind(request.runtime).runs_code:
-            model = BatchedModel(model.inner, published(model.signature, Path(request.folder), request.secrets))
+            signature = replace(model.signature, own_defaults=own_defaults)
+            model = BatchedModel(model.inner, published(signature, Path(request.folder), request.secrets))
         device = None if on_gpu is None else on_gpu.verify(model, Path(request.folder))
         model.inner.on_error = Tracebacks().show  # only now: synthetic rows are expected to fail
         self._tasks.sources.close()
@@ -268,6 +276,7 @@ def _prepare(request: Prepare | Load) -> None:
         os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(request.threads)))
         if isinstance(request, Load):
             set_variables(Path(request.folder), request.secrets)
+            watch_refusals(request.folder, request.secrets.values())
     import_libraries(kind(request.runtime))
 
 

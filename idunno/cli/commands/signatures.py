@@ -22,6 +22,7 @@ from idunno.features.canary import cli as canary
 from idunno.features.drift import cli as drift
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
+from idunno.features.refusals.client import sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.hosted.needs import CPU, Needs
@@ -55,15 +56,18 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
         judged, parts = await cluster.canary(model), await parts_of(cluster, found)
         app = await cluster.model(found.model) if found.kind == WEB else None
+        warnings = await sandbox_warnings(cluster, found.model, found.version)
         page = [
             *_page(found, mismatched, urls, parts),
             *_processes(app),
             *canary.lines(judged),
             *drift.lines(days),
             *accuracy.lines(scores),
+            *(f"warning: {text}" for text in warnings),
         ]
         page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
+        document |= {"sandbox_warnings": warnings} if warnings else {}
         document |= {"urls": urls} if urls else {}
         document |= {"one_process": app.one_process} if app else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}

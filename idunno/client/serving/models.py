@@ -47,6 +47,7 @@ from idunno.features.machines import client as needs
 from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
+from idunno.features.refusals.client import warn_of_changed_files, warn_of_refusals
 from idunno.features.replay.core import fails_all, in_words
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import provisions_of
@@ -294,6 +295,8 @@ class Models(Base):
             deadline.renew_default()
         try:
             owner = await owner_of(self, model)
+            if owner:
+                await warn_of_changed_files(self, model, report)
             info = await self._call(
                 DEPLOY_GUARDED if strict or rule else DEPLOY,
                 DeployModel(
@@ -337,6 +340,7 @@ class Models(Base):
                 info = await (gate.during(deployed, checks) if checks else deployed)
             except IdunnoError as error:
                 if isinstance(error, ModelFailed):
+                    await warn_of_refusals(self, model, info.version, report)
                     plans.explain_failure(error, found, project)
                 # A refused version stores no signature, but its warnings may name the cause.
                 for text in deploy_notices(model, gate.signature) if gate.signature is not None else ():
@@ -352,6 +356,7 @@ class Models(Base):
         signature = await stored_signature(self, info.model, info.version, deadline)
         for text in deploy_notices(model, signature) if signature is not None else ():
             report(text)
+        await warn_of_refusals(self, model, info.version, report)
         if text := await needs.gpu_warning(self, info, deadline):
             report(text)
         before = info.replay.against if info.replay is not None else await self._predecessor(info, deadline)
@@ -444,6 +449,7 @@ class Models(Base):
 
         >>> await cluster.restart("churn")
         """
+        await warn_of_changed_files(self, model, log.warning)
         return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
 
     async def rollback(self, model: str, to: int | None = None) -> ModelInfo:
@@ -459,6 +465,7 @@ class Models(Base):
         if to is not None and to < 1:
             raise InvalidArgument(f"there is no version {to}: versions start at 1")
         owner = await owner_of(self, model)
+        await warn_of_changed_files(self, model, log.warning)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         async with reporting_setup(self.session, model, info.version, deadline, log.info):
             info = await self._deployed(info, deadline, None)
@@ -477,6 +484,8 @@ class Models(Base):
         """
         deadline = self._deadline(DEPLOY_S)
         owner = await owner_of(self, model)
+        if percent == 100:
+            await warn_of_changed_files(self, model, log.warning)
         info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
         info = await self._deployed(info, deadline, None)
         if owner not in ("", info.owner):

@@ -17,7 +17,7 @@ from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import param_option
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Callable, Coroutine
 
     from idunno.client.api import Cluster
 
@@ -49,10 +49,19 @@ def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: An
     if unset := [name for name in options["secrets"] if name not in os.environ]:
         raise usage(f"a temporary node has no secrets: set the environment variable {unset[0]}")
 
+    warnings: set[str] = set()
+
+    def show(text: str) -> None:
+        """A refusal comes both from the log and from the deploy."""
+        if text not in warnings:
+            note(text)
+        if text.startswith("warning: the sandbox"):
+            warnings.add(text)
+
     async def answer(cluster: Cluster) -> list[Any]:
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        await cluster.deploy(NAME, path, told=lambda text: note(_as_try(text)), **options)
+        await cluster.deploy(NAME, path, told=lambda text: show(_as_try(text)), **options)
         if not data:
             return []
         found = await cluster.predict(NAME, given, params=params)
@@ -62,7 +71,7 @@ def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: An
 
     with trial_node() as directory:
         try:
-            outputs = work(lambda cluster: _with_log(cluster, answer(cluster)), str(directory))
+            outputs = work(lambda cluster: _with_log(cluster, answer(cluster), show), str(directory))
         except IdunnoError as error:
             error.args, error.__notes__ = (_as_try(str(error)),), []  # the log has shown the traceback
             raise
@@ -74,7 +83,7 @@ def _as_try(advice: str) -> str:
     return advice.replace(f"idunno deploy {NAME} ", "idunno try ")
 
 
-async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]]) -> list[Any]:
+async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]], show: Callable[[str], None]) -> list[Any]:
     """Print the model's log while `work` runs, and once more for lines that were on their way."""
     import asyncio
 
@@ -86,7 +95,7 @@ async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]]) ->
             log = await cluster.model_logs(NAME, after=cursor)
             cursor = log.cursor
             for text in ["(some lines are left out)"] * log.truncated + [line.text for line in log.lines]:
-                note(text)
+                show(text)
         if is_last:
             return task.result()
 

@@ -25,6 +25,8 @@ _PR_GET_SECCOMP, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 21, 22, 38
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _MAKE_SOCKET = 1, 2, 4, 8, 1 << 9
 _TRUNCATE, _IOCTL_DEV = 1 << 14, 1 << 15
 _CONNECT_TCP: Final = 2
+_SECCOMP: Final = {"x86_64": 317, "aarch64": 277}
+_SET_MODE_FILTER, _NEW_LISTENER, _WAIT_KILLABLE = 1, 1 << 3, 1 << 5
 _DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | _MAKE_SOCKET | 1 << 10 | 1 << 11 | _IOCTL_DEV
 """Executing, and creating devices, sockets or pipes: the node opens what a process leaves."""
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
@@ -106,6 +108,24 @@ def confine(
     )
     code = ctypes.create_string_buffer(program)
     _call("prctl", _PR_SET_SECCOMP, 2, struct.pack("HP", len(code) // 8, ctypes.addressof(code)), 0, 0)
+
+
+def hand_over_connects(descriptor: int) -> None:
+    """Send the node a listener for this process's `connect` calls (host/connect_calls.py), or why
+    there is none. Call it after `confine`, and before any user code."""
+    import socket
+
+    machine = os.uname().machine
+    code = ctypes.create_string_buffer(system_calls.connect_program(machine))
+    program = struct.pack("HP", len(code) // 8, ctypes.addressof(code))
+    with socket.socket(fileno=descriptor) as node:
+        try:
+            listener = _call("syscall", _SECCOMP[machine], _SET_MODE_FILTER, _NEW_LISTENER | _WAIT_KILLABLE, program)
+        except OSError as error:  # a process can have only one, and some container managers take it
+            node.sendall(f"no seccomp listener: {os.strerror(error.errno or 0)}".encode())
+            return
+        socket.send_fds(node, [b"listener"], [listener])
+        os.close(listener)
 
 
 def landlock_version() -> int:

@@ -18,7 +18,15 @@ from typing import Final, NamedTuple
 
 PACKAGES: Final = "IDUNNO_PACKAGES"
 """The variable with the folder of a process's environment, if it has one."""
-SANDBOXED: Final = ("inputs", "ipc", "runner", "runtimes", "features/training/runner", "worker/environments")
+SANDBOXED: Final = (
+    "inputs",
+    "ipc",
+    "runner",
+    "runtimes",
+    "features/refusals/runner",
+    "features/training/runner",
+    "worker/environments",
+)
 """The folders with code that only sandboxed processes import."""
 
 
@@ -45,6 +53,8 @@ class Plan(NamedTuple):
     """Where a process with a GPU finds the packages for it."""
     ports: tuple[int, ...] = ()
     """As in `confine`."""
+    supervisor: int | None = None
+    """The descriptor for `hand_over_connects`."""
 
 
 def launch() -> None:
@@ -59,8 +69,8 @@ def launch() -> None:
     sys.path.append(os.path.dirname(package))
     from idunno.base.open_files import lower_limit
     from idunno.ipc.parent import die_with
-    from idunno.sandbox.child import packages, stand_ins
-    from idunno.sandbox.child.confine import confine
+    from idunno.sandbox.child import packages, restrictions, stand_ins
+    from idunno.sandbox.child.confine import confine, hand_over_connects
 
     die_with(plan.parent)
     for name in SANDBOXED:
@@ -88,6 +98,9 @@ def launch() -> None:
             devices=plan.devices,
             is_nvidia=plan.is_nvidia,
         )
+        restrictions.applied = restrictions.Restrictions(plan.write, plan.network, tuple(plan.ports))
+    if plan.supervisor is not None:
+        hand_over_connects(plan.supervisor)
     lower_limit()  # only now, because `confine` holds descriptors above it
     if plan.environment:
         os.environ[PACKAGES] = plan.environment

@@ -6,6 +6,7 @@
 #         environment lacks, and otherwise uses the environment's, such as its numpy.
 # Rule 3: tables must be readable for every model. pyarrow does not declare which numpy and pandas
 #         it needs, so pip may choose one that fails beside them. The node's then takes its place.
+# Rule 4: a lent package can be imported, but no library prefers it to what the model has listed.
 from __future__ import annotations
 
 import importlib
@@ -17,6 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any, Final
 
+from idunno.sandbox.child.after_import import after_import
 from idunno.sandbox.child.readable import SITES
 
 LENT: Final = {
@@ -61,6 +63,25 @@ def use_environment(folder: str, standard: Sequence[str], node_path: Sequence[st
     if has_unusable_pyarrow(os.listdir(folder)):
         sys.meta_path.insert(0, _NodeFinder(node_path, ["pyarrow"]))
     site.addsitedir(folder)
+
+
+def keep_own_defaults(folder: str) -> None:
+    """Let the libraries of the environment in `folder` choose as if nothing were lent."""
+
+    def has(module: str) -> bool:
+        return PathFinder.find_spec(module, [folder]) is not None
+
+    def adjust(pandas: Any) -> None:
+        # Arrow's strings have other rules for case, digits and regular expressions.
+        if not has("pyarrow") and getattr(pandas.options.mode, "string_storage", "") == "auto":
+            pandas.options.mode.string_storage = "python"
+        if not has("pyarrow") and has("fastparquet"):
+            pandas.options.io.parquet.engine = "fastparquet"
+        if not has("python_calamine") and has("openpyxl"):
+            pandas.options.io.excel.xlsx.reader = pandas.options.io.excel.xlsm.reader = "openpyxl"
+
+    if has("pandas"):
+        after_import("pandas", adjust)
 
 
 def use_gpu_packages(path: Sequence[str]) -> None:

@@ -52,6 +52,7 @@ _TCP_OPTIONS: Final = (30, 31)
 
 _LOAD, _EQUAL, _AT_LEAST, _AND, _RETURN = 0x20, 0x15, 0x35, 0x54, 0x06
 _ALLOW, _KILL, _ERROR = 0x7FFF0000, 0x80000000, 0x50000
+_NOTIFY: Final = 0x7FC00000
 _DENY: Final = _ERROR | errno.EPERM
 
 Code: TypeAlias = list[tuple[int, int, int, int]]
@@ -81,6 +82,14 @@ def program(
             if (number := int(call.split()[1 + column])) >= 0:
                 code += [(_EQUAL, 0, len(body), number), *body]
     return b"".join(struct.pack("HBBI", *line) for line in [*code, *_return(_ALLOW)])
+
+
+def connect_program(machine: str) -> bytes:
+    """A second filter, which holds each `connect` until a listener responds. A refusal by the first
+    takes precedence."""
+    number = int(_CONNECT.split()[1 + MACHINES[machine][0]])
+    code = [(_LOAD, 0, 0, 0), (_EQUAL, 0, 1, number), *_return(_NOTIFY), *_return(_ALLOW)]
+    return b"".join(struct.pack("HBBI", *line) for line in code)
 
 
 def _tcp_rules() -> list[tuple[str, Code]]:

@@ -16,7 +16,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -27,6 +27,7 @@ from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
+from idunno.sandbox.host.connect_calls import supervise_connects
 from idunno.sandbox.host.limits import Limits, PrintMeter, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
 
@@ -84,6 +85,8 @@ class Sandbox:
         """What the node has put into `own`. It does not count towards the disk limit."""
         self.slows_prints = False
         """Above the print limit, it waits instead of ending: callers can make an app print."""
+        self.before_removal: list[Callable[[], Awaitable[None]]] = []
+        """Each is awaited once the process has ended, while its folder still exists."""
         self._folder, self._print_meter = folder, PrintMeter()
         pipes.on_stderr = self._on_stderr
         self._monitor = asyncio.create_task(self._enforce(limits), name="limits of a process")
@@ -117,7 +120,11 @@ class Sandbox:
         await self.pipes.exited.wait()
         await asyncio.wait([self._monitor])
         self.transport.close()
-        await asyncio.to_thread(_remove, self._folder)
+        try:
+            for inspect in self.before_removal:
+                await inspect()
+        finally:
+            await asyncio.to_thread(_remove, self._folder)
 
     async def _enforce(self, limits: Limits) -> None:
         try:
@@ -223,6 +230,9 @@ class Sandboxes:
                 gpu_path=(*packages, *plan.path),
             )
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
+        supervisor = supervise_connects() if ports and self._is_confined else None
+        if supervisor is not None:
+            plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
         try:
             if libraries := await asyncio.to_thread(_make_folder, folder, environment):
                 inherited_path = self._variables.get("LD_LIBRARY_PATH")
@@ -241,6 +251,9 @@ class Sandboxes:
         except BaseException:
             await asyncio.to_thread(_remove, folder)
             raise
+        finally:
+            if supervisor is not None:
+                supervisor.close()
         return Sandbox(
             folder, transport, pipes, limits, [environment] if environment else self._python.path, self._guard
         )

@@ -14,15 +14,15 @@ from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.models.hosted.access import PORTS_VARIABLE, port_list
 from idunno.models.kinds import kind
+from idunno.sandbox.host.name_relay import DNS_PORT
 from idunno.sandbox.host.port_claims import GRANTED, PortClaimed, claimed
 from idunno.scheduler.core.common.messages import Assignment, NetworkFor
 from idunno.worker.environments.pip_settings import NAME_SERVICE
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.hosting.runner import Network
 
-DNS_PORT: Final = 53
 RESOLVER_VARIABLES: Final = {"RES_OPTIONS": "use-vc", "GRPC_DNS_RESOLVER": "native"}
-"""glibc then resolves names over TCP, and gRPC leaves that to glibc."""
+"""glibc then resolves names over TCP, which the node relays, and gRPC leaves that to glibc."""
 RESOLVER_FOLDERS: Final = ("/run/systemd/resolve", "/run/resolvconf")
 """The file behind /etc/resolv.conf is replaced there, which would end a rule for that file."""
 READ: Final = (*NAME_SERVICE, *RESOLVER_FOLDERS, "/etc/services", "/etc/protocols")

@@ -76,6 +76,7 @@ from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.cpu_use import CpuUse
+from idunno.worker.hosting.own_folder import OwnFolder
 from idunno.worker.hosting.runner import CodeFailed, ModelDied, Network, ProcessRole, Runner
 from idunno.worker.hosting.shared_files import SharedFiles
 
@@ -249,6 +250,9 @@ class ChildRunner:
         self._sandbox.slows_prints = runtime == WEB
         if request.secrets:
             self._stderr.mask = await asyncio.to_thread(Mask, request.secrets.values())
+        own = OwnFolder(role.model, role.version, self._sandbox.own, self._stderr.mask)
+        if self.alive and kind(runtime).runs_code:
+            self._channels.folders.add(own, self._sandbox, self._channels.log_of(role.model, role.version, self.pid))
         loaded = await self._call(replace(request, folder=folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")
@@ -257,6 +261,8 @@ class ChildRunner:
         if role.is_private:
             self._lines.on_lines = None  # the rows of a replay or an example reach no log
             return loaded
+        if role.is_writable:
+            await own.count_changes_from_now()
         if self._channel is not None:
             self._channel.model, self._channel.version = role.model, role.version
             self._hang_timer = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)

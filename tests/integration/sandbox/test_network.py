@@ -1,15 +1,16 @@
 # What a process with granted ports can reach, among servers that the test starts.
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import socket
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
+import uvloop
 
 from idunno.models.hosted.access import Access
 from idunno.sandbox.child import confine
@@ -55,21 +56,33 @@ async def test_only_plain_tcp_connections_to_a_granted_port_are_added(tmp_path, 
         await check(tmp_path, here[1], allowed, refused)
 
 
-def test_names_resolve_and_the_nodes_certificates_are_trusted(tmp_path):
+@pytest.mark.parametrize("resolver", servers.RESOLVERS)
+def test_names_resolve_and_the_nodes_certificates_are_trusted(tmp_path, resolver):
     isolated = ["unshare", "--map-root-user", "--net", "--mount"]
     has_tools = all(map(shutil.which, ("unshare", "ip", "openssl")))
     if not has_tools or subprocess.run([*isolated, "true"], check=False).returncode:
         pytest.skip("it needs user namespaces, ip and openssl")
-    command = [*isolated, sys.executable, "-m", __name__, tmp_path]
+    command = [*isolated, sys.executable, "-m", __name__, tmp_path, resolver]
     subprocess.run(command, check=True, timeout=120, cwd=Path(__file__).parents[3])
 
 
-def _in_namespaces(folder):
-    os.environ["SSL_CERT_FILE"] = str(servers.start(folder))
+def _in_namespaces(folder, resolver):
+    os.environ["SSL_CERT_FILE"] = str(servers.start(folder, resolver))
     (folder / "node/weights").mkdir(parents=True)
     get = "import urllib.request; urllib.request.urlopen('https://{}')".format
-    asyncio.run(check(folder, 443, [get(servers.HOST)], [get("other.test"), get("127.0.0.1")]))
+    allowed = [
+        get(servers.HOST),
+        f"import ctypes; assert ctypes.CDLL(None).gethostbyname({servers.HOST.encode()})",
+        f"import concurrent.futures as f; list(f.ThreadPoolExecutor(40).map(socket.gethostbyname, [{servers.HOST!r}] * 80))",
+    ]
+    no_name_server = "socket.create_connection(('127.0.0.2', 53))"
+    refused = [get("other.test"), get("127.0.0.1"), no_name_server, "socket.socket(type=socket.SOCK_DGRAM)"]
+    uvloop.run(check(folder, 443, allowed, refused))
+    for thread in threading.enumerate():
+        if thread.name == "connects of a process":
+            thread.join(10)
+            assert not thread.is_alive()
 
 
 if __name__ == "__main__":
-    _in_namespaces(Path(sys.argv[1]))
+    _in_namespaces(Path(sys.argv[1]), sys.argv[2])

@@ -1,0 +1,27 @@
+"""The RPC for refusals and changed files. Fields may be added, but not removed or changed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Method, Role
+
+
+class VersionReport(msgspec.Struct, frozen=True):
+    """What the processes of one version have run into. Each list has only its first entries."""
+
+    version: int
+    refusals: list[str] = []  # as sentences
+    changed: list[str] = []  # files of running processes
+    discarded: list[str] = []  # files of processes that have ended
+
+
+class SandboxReport(msgspec.Struct, frozen=True):
+    versions: list[VersionReport] = []  # empty unless the caller owns the model, or is an admin
+    silent: list[str] = []  # the model's workers that are slow, down or of an earlier release
+
+
+SANDBOX_REPORT: Final = Method("model.sandbox-report", ByModel, SandboxReport, Role.READER)

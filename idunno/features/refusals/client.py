@@ -1,0 +1,66 @@
+"""The warnings on what a model's sandboxes have refused, and on files that they discard."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from idunno.base.errors import IdunnoError
+from idunno.client.connection.base import Base
+from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
+from idunno.models.hosted.changed_files import REMEDY, listed
+from idunno.scheduler.api.calls import ByModel
+
+log = logging.getLogger("idunno.client")
+
+REPORT_S: Final = 5.0
+
+
+async def warn_of_refusals(client: Base, model: str, version: int, warn: Callable[[str], None]) -> None:
+    for report in (await _report(client, model)).versions:
+        if report.version == version:
+            for refusal in report.refusals:
+                warn(f"warning: {refusal}")
+
+
+async def warn_of_changed_files(client: Base, model: str, warn: Callable[[str], None]) -> None:
+    """Call it before the model's processes are replaced."""
+    for report in (await _report(client, model)).versions:
+        if report.changed:
+            warn(f"warning: {_changed(report)}")
+
+
+async def sandbox_warnings(client: Base, model: str, version: int) -> list[str]:
+    """The refusals of this version and of later ones, such as a canary, and the files of all."""
+    found, warnings = await _report(client, model), []
+    for report in found.versions:
+        if report.version == version:
+            warnings += report.refusals
+        elif report.version > version:
+            warnings += [f"in version {report.version}, {refusal}" for refusal in report.refusals]
+        if report.changed:
+            warnings.append(_changed(report))
+        if report.discarded:
+            files = listed(report.discarded)
+            warnings.append(
+                f"a process of version {report.version} has ended, and its changes to {files} were discarded"
+            )
+    if found.silent:
+        warnings.append(f"refusals and changed files on {', '.join(found.silent)} are not known: see `idunno members`")
+    return warnings
+
+
+def _changed(report: VersionReport) -> str:
+    return (
+        f"version {report.version} has changed {listed(report.changed)}; that is discarded when its process ends, "
+        f"as at a deploy or restart: {REMEDY}"
+    )
+
+
+async def _report(client: Base, model: str) -> SandboxReport:
+    try:
+        return await client.session.call(SANDBOX_REPORT, ByModel(model), timeout_s=REPORT_S)
+    except IdunnoError as error:  # the command goes on; a node of an earlier release has no such report
+        log.info("the refusals and changed files of %s are not known: %s", model, error)
+        return SandboxReport()

@@ -1,0 +1,124 @@
+# Decides whether the sandbox refuses an attempt, and reports it to the log and the node.
+#
+# Rule 1: each port and program is reported once, and at most REFUSALS_MAX in all.
+# Rule 2: a warning has no host and no argument, which may come from a secret or a row. The log has
+#         the host, unless it is part of a secret.
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import threading
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+from urllib.parse import unquote
+
+from idunno.base.text import one_line
+from idunno.features.refusals.runner import callers, probes
+from idunno.ipc import refusals
+from idunno.ipc.masking import CHARACTERS_MIN, MASK
+from idunno.models.hosted.access import PORTS_VARIABLE
+from idunno.sandbox.child.restrictions import Restrictions
+
+NAME_CHARACTERS_MAX: Final = 100
+SHELLS: Final = ("sh", "bash")
+SERVICES: Final = {"http": 80, "https": 443}
+"""A process without a network cannot read /etc/services."""
+NO_PROCESSES: Final = "a model can start only threads; see `idunno docs sandbox`"
+
+
+class Reporter:
+    """The refusals of one process. Any thread may call it, before it makes the attempt."""
+
+    def __init__(self, restrictions: Restrictions, folder: str, secrets: Iterable[str]) -> None:
+        self.restrictions, self.folder = restrictions, folder
+        self._secrets = [unquote(secret).lower() for secret in secrets]
+        self._granted = os.environ.get(PORTS_VARIABLE, "")
+        self._reported: set[str] = set()
+        self._lock = threading.RLock()  # a signal handler may make an attempt, too
+
+    def on_look_up(self, host: object, port: object = None) -> None:
+        name = _text(host)
+        if self.restrictions.network or name in ("", "0.0.0.0", "::"):  # those are for listening
+            return
+        if _number(port):
+            self.on_connection(host, port)
+        elif probes.needs_name_server(name):
+            self._report("the look-up of a host name", "deploy it with `--network` and the port that it needs", name)
+
+    def on_connection(self, host: object, port: object) -> None:
+        number = _number(port)
+        if self.restrictions.has_whole_network or number in self.restrictions.ports:
+            return
+        if not number:
+            self._report("a connection", "deploy it with `--network` and the port that it needs", _text(host))
+            return
+        ports = f"{self._granted},{number}" if self._granted else str(number)
+        self._report(f"a connection to port {number}", f"to allow it, deploy with `--network {ports}`", _text(host))
+
+    def on_other_socket(self, kind: str) -> None:
+        self._report(f"a {kind} socket", "a model can use only TCP, to the ports of `--network`")
+
+    def on_program(self, command: Sequence[Any]) -> None:
+        program = program_of(command)
+        if not probes.is_probing_program(program, self.folder):
+            self._report(f"to start the program {self._shown(program)}", NO_PROCESSES)
+
+    def on_fork(self) -> None:
+        if not probes.is_probing_program("", self.folder):
+            self._report("a child process, by fork or multiprocessing", NO_PROCESSES)
+
+    def _report(self, what: str, remedy: str, host: str = "") -> None:
+        with self._lock:
+            if what in self._reported or len(self._reported) >= refusals.REFUSALS_MAX:
+                return
+            self._reported.add(what)
+            is_last = len(self._reported) == refusals.REFUSALS_MAX
+        warning = one_line(f"the sandbox refused {what}{callers.place_in(self.folder)}: {remedy}")
+        if is_last:
+            warning += "; further refusals are not reported"
+        write_to_log(f"warning: {warning}")
+        if host:
+            write_to_log(f"  the host was {self._shown(host)}")
+        refusals.append(self.restrictions.own, warning)
+
+    def _shown(self, name: str) -> str:
+        """The usual mask knows only whole secrets and passwords, not the host in a secret URL."""
+        lower = name.lower()
+        for secret in self._secrets:
+            is_part = re.search(rf"(?<![a-z\d]){re.escape(lower)}(?![a-z\d])", secret)
+            if is_part or (len(secret) >= CHARACTERS_MIN and secret in lower):
+                return MASK
+        return one_line(name, characters_max=NAME_CHARACTERS_MAX)
+
+
+def write_to_log(line: str) -> None:
+    """Bypasses `sys.stderr`, which the model may have replaced."""
+    os.write(2, f"{line}\n".encode(errors="replace"))
+
+
+def program_of(command: Sequence[Any]) -> str:
+    """The name of the program, or of the first one in a shell's command line."""
+    path = _text(command[0])
+    if not os.path.exists(path):
+        path = path.partition(" ")[0]  # it may be a whole command line, by mistake
+    program = os.path.basename(path)
+    if program not in SHELLS or len(command) < 3 or _text(command[1]) != "-c":
+        return program
+    try:
+        words = shlex.split(_text(command[2]))
+    except ValueError:  # an open quote
+        return program
+    return next((os.path.basename(word) for word in words if not re.match(r"\w+=", word)), program)
+
+
+def _text(value: object) -> str:
+    return os.fsdecode(value) if isinstance(value, str | bytes | os.PathLike) else ""
+
+
+def _number(port: object) -> int:
+    """0: it is not known."""
+    if isinstance(port, int):
+        return port
+    text = _text(port)
+    return int(text) if text.isdecimal() else SERVICES.get(text, 0)

@@ -1,0 +1,50 @@
+"""Gathers what the sandboxes of a model have refused or discarded, from all nodes.
+
+File names may be any caller's data. So reports stay in memory, and go only to owners and admins.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from idunno.coordinator.state_machine.permissions import owns
+from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
+from idunno.features.refusals.core import History, merged
+from idunno.node.system.context import NodeContext
+from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Call, Method, Role, left_s
+from idunno.worker.hosting.own_folder import Findings, OwnFolder
+
+OWN_REPORT: Final = Method("model.own-sandbox-report", ByModel, SandboxReport, Role.NODE)
+ASK_S: Final = 2.0
+
+
+class RefusalService:
+    def __init__(self, node: NodeContext) -> None:
+        self._node, self._history = node, History()
+        node.channels.folders.on_discard = self._on_discard
+        node.server.register(OWN_REPORT, self._own_report)
+        node.server.register(SANDBOX_REPORT, self._gather)
+
+    def _on_discard(self, folder: OwnFolder, found: Findings) -> None:
+        self._history.add(folder.model, VersionReport(folder.version, found.refusals, discarded=found.changed))
+
+    async def _own_report(self, call: Call[ByModel]) -> SandboxReport:
+        running = []
+        for folder in self._node.channels.folders.of(call.request.model):
+            found = await folder.inspect()
+            running.append(VersionReport(folder.version, found.refusals, changed=found.changed))
+        return SandboxReport(merged(running + self._history.of(call.request.model)))
+
+    async def _gather(self, call: Call[ByModel]) -> SandboxReport:
+        model = call.request.model
+        machine = await self._node.cluster.read(left_s(call))
+        if (serving := machine.registry.find(model)) is None or not owns(machine, call.actor, model):
+            return SandboxReport()
+        kept = {one.version for one in machine.registry.versions(model)}  # others may be a former owner's
+        # Not only its workers: a process may have failed or ended on a node that no longer is one.
+        names = {member.node: member.name for member in self._node.members() if member.is_alive}
+        sent, errors = await self._node.call_all(names, OWN_REPORT, call.request, timeout_s=ASK_S)
+        reports = [report for one in sent.values() for report in one.versions if report.version in kept]
+        silent = [names[worker.node] for worker in serving.workers if worker.node in errors]
+        return SandboxReport(merged(reports), sorted(silent))

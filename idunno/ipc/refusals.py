@@ -1,0 +1,32 @@
+"""The file in which a model's process tells its node what the sandbox has refused: a line each."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from idunno.base.text import one_line
+
+FILE: Final = ".idunno-refusals"
+REFUSALS_MAX: Final = 16
+"""For each process. Callers may be able to make an app try any number of ports."""
+BYTES_MAX: Final = 16 * 1024
+
+
+def append(folder: str, refusal: str) -> None:
+    """Raises OSError."""
+    with open(os.path.join(folder, FILE), "a", encoding="utf-8") as file:
+        file.write(f"{refusal}\n")
+
+
+def read(folder: str) -> list[str]:
+    """The process may have put anything there, also a link. Raises OSError."""
+    try:
+        descriptor = os.open(os.path.join(folder, FILE), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except FileNotFoundError:
+        return []
+    try:
+        content = os.read(descriptor, BYTES_MAX)
+    finally:
+        os.close(descriptor)
+    return [one_line(line) for line in content.decode(errors="replace").splitlines()[:REFUSALS_MAX]]

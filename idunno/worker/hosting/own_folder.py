@@ -1,0 +1,111 @@
+# Finds in the folder of a model's process what the sandbox has refused, and which files it has
+# changed (decision 18).
+#
+# Rule 1: only changes after the load count. What a load writes, the next one writes again.
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import stat
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from idunno.base.text import one_line
+from idunno.ipc import refusals
+from idunno.ipc.control import WORKING_FOLDER
+from idunno.ipc.masking import Mask
+from idunno.models.hosted.changed_files import NAMES_SHOWN, REMEDY, is_data, listed
+from idunno.sandbox.host import folders
+from idunno.sandbox.host.sandboxes import Sandbox
+from idunno.worker.hosting.shared_files import OUTPUT
+
+log = logging.getLogger("idunno.worker")
+
+PATH_CHARACTERS_MAX: Final = 120
+SQLITE_WAL: Final = "-wal"
+"""SQLite keeps a database's new rows in this file beside it. A reader creates an empty one."""
+
+
+class Findings(NamedTuple):
+    refusals: list[str]
+    changed: list[str]
+    """The first few files."""
+
+
+class OwnFolder:
+    """The folder in which one process writes."""
+
+    def __init__(self, model: str, version: int, path: str, mask: Mask) -> None:
+        self.model, self.version, self._path, self._mask = model, version, path, mask
+        self._loaded_ns: int | None = None  # None: changes do not count
+        self._one_scan = asyncio.Lock()  # the node has few threads
+
+    async def count_changes_from_now(self) -> None:
+        try:
+            self._loaded_ns = await asyncio.to_thread(self._last_change_ns)
+        except OSError as error:
+            self._log(error)
+
+    async def inspect(self) -> Findings:
+        try:
+            async with self._one_scan:
+                return await asyncio.to_thread(lambda: Findings(refusals.read(self._path), self._changed()))
+        except OSError as error:
+            self._log(error)
+            return Findings([], [])
+
+    def _log(self, error: OSError) -> None:
+        log.warning("folder of a process not inspected", extra={"model": self.model, "error": error.strerror})
+
+    def _last_change_ns(self) -> int:
+        """By the file system's clock, which lags the node's."""
+        return max((found.st_ctime_ns for _, found in folders.entries(self._path)), default=0)
+
+    def _changed(self) -> list[str]:
+        if self._loaded_ns is None:
+            return []
+        names = set()
+        for path, found in folders.entries(self._path):
+            if not stat.S_ISREG(found.st_mode) or found.st_ctime_ns <= self._loaded_ns:
+                continue
+            name = os.path.relpath(path, self._path)
+            is_empty_wal = name.endswith(SQLITE_WAL) and not found.st_size
+            if name not in (OUTPUT, refusals.FILE) and not is_empty_wal and is_data(name):
+                names.add(self._shown(name.removesuffix(SQLITE_WAL)))
+            if len(names) > NAMES_SHOWN:
+                break
+        return sorted(names)
+
+    def _shown(self, name: str) -> str:
+        """The path as the model's owner knows it."""
+        first, _, rest = name.partition("/")
+        path = rest if first == WORKING_FOLDER else f"~/{name}"
+        return one_line(self._mask.text(path), characters_max=PATH_CHARACTERS_MAX)
+
+
+class OwnFolders:
+    """Those of a node's processes that run a model's code."""
+
+    def __init__(self) -> None:
+        self.on_discard: Callable[[OwnFolder, Findings], None] = lambda folder, found: None
+        """Called before a folder with findings is removed."""
+        self._folders: list[OwnFolder] = []
+
+    def of(self, model: str) -> list[OwnFolder]:
+        return [folder for folder in self._folders if folder.model == model]
+
+    def add(self, folder: OwnFolder, sandbox: Sandbox, write_log: Callable[[list[str]], None]) -> None:
+        """Keep it until its sandbox is closed."""
+
+        async def report() -> None:
+            found = await folder.inspect()
+            self._folders.remove(folder)
+            if found.changed:
+                files = listed(found.changed)
+                write_log([f"warning: this process has ended, and its changes to {files} are discarded: {REMEDY}"])
+            if found.refusals or found.changed:
+                self.on_discard(folder, found)
+
+        self._folders.append(folder)
+        sandbox.before_removal.append(report)

@@ -1,0 +1,54 @@
+"""The commands tell an app's owner what its sandbox has refused or discarded."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+
+from idunno.sandbox.child import confine
+from tests.cluster.harness import Cluster
+
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(confine.why_not()), reason=confine.why_not())]
+
+APP = """import os
+from flask import Flask
+app = Flask(__name__)
+os.system("tesseract")
+@app.get("/")
+def upload():
+    os.system("ffmpeg")
+    return str(open("upload.pdf", "w").write("x"))
+"""
+
+
+def test_refusals_and_changed_files_reach_the_commands(tmp_path):
+    def warnings(*words):
+        command = [sys.executable, "-m", "idunno", *map(str, words)]
+        done = subprocess.run(
+            command, env=cluster.environment(), capture_output=True, text=True, timeout=120, check=False
+        )
+        lines = [line for line in (done.stdout + done.stderr).splitlines() if line.startswith("warning: ")]
+        return {name for name in ("tesseract", "ffmpeg", "upload.pdf") if name in str(lines)}
+
+    def upload():
+        urllib.request.urlopen(cluster.json("models", "a")["urls"][-1], timeout=60).close()
+
+    (tmp_path / "requirements.txt").touch()
+    (tmp_path / "app.py").write_text(APP)
+    with Cluster(1) as cluster:
+        assert warnings("deploy", "a", tmp_path) == {"tesseract"}
+        upload()
+        assert warnings("restart", "a") == {"upload.pdf"}
+        assert warnings("models", "a") == {"tesseract", "ffmpeg", "upload.pdf"}
+        assert not warnings("restart", "a")
+
+        upload()
+        (tmp_path / "app.py").write_text(APP + "raise KeyError('weights')")
+        assert warnings("deploy", "a", tmp_path) == {"tesseract", "upload.pdf"}
+
+        cluster.command("undeploy", "a")
+        (tmp_path / "app.py").write_text(APP.replace("os.system", "print"))
+        assert not warnings("deploy", "a", tmp_path) | warnings("models", "a")

@@ -1,0 +1,64 @@
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from idunno.features.refusals import service
+from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
+from idunno.features.refusals.core import ENTRIES_MAX, VERSIONS_MAX, History
+from idunno.ipc import refusals
+from idunno.ipc.masking import Mask
+from idunno.models.hosted.changed_files import is_data
+from idunno.scheduler.api.calls import ByModel
+from idunno.worker.hosting.own_folder import OwnFolder
+
+
+@pytest.mark.parametrize(
+    "path", ["app.db", "uploads/a.pdf", "catalog.json", "blog/a.md", "audit_log.db", "templates/a.html", ".app/state"]
+)
+def test_data_is_a_loss(path):
+    assert is_data(path)
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["app.log", "app.log.2026-01-01", "Logs/a.txt", "a/__pycache__/a.nbi", ".cache/a", "hf_cache/a", "tmpa1b2c3d_.wav"],
+)
+def test_logs_caches_and_temporary_files_are_no_loss(path):
+    assert not is_data(path)
+
+
+def test_the_history_keeps_the_newest_files_and_versions():
+    history = History()
+    for number in range(100):
+        history.add("m", VersionReport(1, ["refused"], discarded=[str(number)]))
+    (report,) = history.of("m")
+    assert (report.refusals, report.discarded[0], len(report.discarded)) == (["refused"], "99", ENTRIES_MAX)
+    for version in range(VERSIONS_MAX):
+        history.add("other", VersionReport(version, ["refused"]))
+    assert not history.of("m")
+
+
+@pytest.mark.real_time
+async def test_a_link_in_the_place_of_the_report_is_not_followed(tmp_path):
+    (tmp_path / "key").write_text("secret")
+    (tmp_path / refusals.FILE).symlink_to("key")
+    assert not (await OwnFolder("m", 1, str(tmp_path), Mask()).inspect()).refusals
+
+
+async def test_only_owners_get_the_report_of_the_kept_versions(monkeypatch):
+    monkeypatch.setattr(service, "owns", lambda machine, actor, model: actor == "ana")
+    monkeypatch.setattr(service, "left_s", lambda call: 1)
+    former, kept = VersionReport(1, discarded=["a"]), VersionReport(2, changed=["b"])
+    old = SimpleNamespace(node="id", name="n2", is_alive=True)
+    record = SimpleNamespace(version=2, workers=[old])
+    node = Mock(
+        members=lambda: [old], call_all=AsyncMock(return_value=({"n1": SandboxReport([former, kept])}, {"id": None}))
+    )
+    node.cluster.read = AsyncMock(return_value=Mock(registry=Mock(find=lambda _: record, versions=lambda _: [record])))
+    service.RefusalService(node)
+    gather = next(call.args[1] for call in node.server.register.call_args_list if call.args[0] is SANDBOX_REPORT)
+    assert await gather(Mock(request=ByModel("m"), actor="ana")) == SandboxReport([kept], ["n2"])
+    assert await gather(Mock(request=ByModel("m"), actor="eve")) == SandboxReport()
