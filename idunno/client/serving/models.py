@@ -340,7 +340,7 @@ class Models(Base):
                 info = await (gate.during(deployed, checks) if checks else deployed)
             except IdunnoError as error:
                 if isinstance(error, ModelFailed):
-                    await warn_of_refusals(self, model, info.version, report)
+                    await warn_of_refusals(self, model, info.version, report, error)
                     plans.explain_failure(error, found, project)
                 # A refused version stores no signature, but its warnings may name the cause.
                 for text in deploy_notices(model, gate.signature) if gate.signature is not None else ():

@@ -17,11 +17,16 @@ log = logging.getLogger("idunno.client")
 REPORT_S: Final = 5.0
 
 
-async def warn_of_refusals(client: Base, model: str, version: int, warn: Callable[[str], None]) -> None:
+async def warn_of_refusals(
+    client: Base, model: str, version: int, warn: Callable[[str], None], failure: Exception | None = None
+) -> None:
+    """`failure`: that of the deploy. Its notes have the end of the log, which is not repeated."""
+    shown = "\n".join(getattr(failure, "__notes__", ()))
     for report in (await _report(client, model)).versions:
         if report.version == version:
             for refusal in report.refusals:
-                warn(f"warning: {refusal}")
+                if refusal not in shown:
+                    warn(f"warning: {refusal}")
 
 
 async def warn_of_changed_files(client: Base, model: str, warn: Callable[[str], None]) -> None:
