@@ -20,6 +20,7 @@ from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret
 from idunno.models.hosted import variables
 from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.needs import StatedNeeds, checked_labels
+from idunno.models.hosted.replication import REPLICATIONS
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 DEVICES_BYTES_MAX: Final = 64 * 1024
@@ -50,6 +51,8 @@ def _deploy(command: c.Deploy) -> None:
         check_file_name(file.path)
     _rule(command)
     checked_ports(command.access.ports)
+    if command.replication not in REPLICATIONS:
+        raise InvalidArgument(f"the replication {command.replication[:40]!r} is not known: upgrade the cluster")
     StatedNeeds.of(command.needs.labels, command.needs.device)
     _check_size("the source of a model", len(command.source), SOURCE_BYTES_MAX)
     _check_size("the alias of a model", len(command.fingerprint + command.followed), SOURCE_BYTES_MAX)

@@ -39,7 +39,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
-from idunno.models.hosted.replication import REPLICATION_SINCE, REPLICATIONS
+from idunno.models.hosted.replication import REPLICATION_SINCE
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
@@ -351,8 +351,6 @@ def _check_deploy(request: DeployModel) -> None:
     ):
         if not 0 <= count <= WORKERS_MAX:
             raise InvalidArgument(f"{what} workers: {count} must be 0 to {WORKERS_MAX}")
-    if request.replication not in REPLICATIONS:
-        raise InvalidArgument(f"the replication {request.replication[:40]!r} is not known: upgrade the cluster")
     if request.workers_max and request.workers_min > request.workers_max:
         raise InvalidArgument(f"at least {request.workers_min} and at most {request.workers_max} workers is impossible")
     if request.rule is not None and request.trial is None:

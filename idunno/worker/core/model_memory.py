@@ -16,6 +16,7 @@
 # Rule 7: A stepwise model stays while it has online requests, since each may take minutes.
 # Rule 8: Each GPU is a second budget, with the same order of eviction. A model for a GPU has one
 #         process, on the device that has the most room when it is loaded.
+# Rule 9: An app's only process in the cluster is evicted after all others, since its state is lost.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
@@ -53,6 +54,7 @@ class Model(msgspec.Struct):
     waiting: int = 0  # tasks and requests that wait for it to load
     task_ms: int = -ONLINE_MS  # when a task last needed it
     kept: int = 0  # processes that the scheduler wants
+    is_single: bool = False  # its process is the only one in the cluster
     is_stepwise: bool = False  # its open requests are polled, which keeps `online_ms` recent
     was_kept: bool = False  # the scheduler has stopped keeping it
     load_ms: int = 0  # how long the last load took
@@ -183,7 +185,7 @@ class ModelMemory:
             one = self.models[other]
             has_tasks = one.tasks > 0 or now_ms - one.task_ms < ONLINE_MS or one.has_open_calls(now_ms)
             helps = left < 0 or (gpu_left < 0 and one.gpu is gpu)
-            if helps and not has_tasks and (one.was_kept or not self._is_busy(other, now_ms)):
+            if helps and not has_tasks and not one.is_single and (one.was_kept or not self._is_busy(other, now_ms)):
                 victims.append(other)
                 left += one.reserved
                 gpu_left += one.gpu_need if one.gpu is gpu else 0
@@ -364,7 +366,7 @@ class ModelMemory:
 
     def _is_busy(self, key: Key, now_ms: int) -> bool:
         one = self.models[key]
-        return one.tasks > 0 or one.kept > 0 or now_ms - one.online_ms < ONLINE_MS
+        return one.tasks > 0 or one.kept > 0 or one.is_single or now_ms - one.online_ms < ONLINE_MS
 
     def _eviction_order(self, key: Key, now_ms: int) -> Iterator[tuple[Key, int]]:
         """The loaded models in eviction order, each with the earliest time at which it may go."""
@@ -385,5 +387,7 @@ class ModelMemory:
                 if has_open_calls := one.has_open_calls(now_ms):
                     until_ms = max(until_ms, one.online_ms + ONLINE_MS)
                 found.append((3 if has_open_calls else 2 if one.kept else 1, until_ms, until_ms, other))
-        for _, _, since_ms, other in sorted(found):
+        found.sort()
+        found.sort(key=lambda entry: self.models[entry[-1]].is_single)
+        for _, _, since_ms, other in found:
             yield other, since_ms

@@ -50,6 +50,7 @@ class Keeper:
             model = memory.models.get(key)
             if model is None or not host.is_serving:
                 continue
+            model.is_single = host.processes.is_single
             if (more := min(model.kept, host.processes_max) - model.processes) > 0:
                 host.grow(more)
             while self._has_too_many(host, model):

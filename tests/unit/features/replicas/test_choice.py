@@ -11,6 +11,7 @@ from idunno.models.hosted.replication import FREE, INHERITED, SINGLE, WorkerCoun
 from idunno.models.kinds.launch import Launch
 from idunno.scheduler.core.placement.placement import Move, State, Version, Worker, place
 from idunno.scheduler.state.on_call import ModelsOnCall
+from idunno.worker.core.model_memory import ModelMemory
 from tests.support.state_machine import N1, N2, SYSTEM, World, block, machine_from, snapshot_of
 
 
@@ -111,3 +112,17 @@ def test_the_only_process_is_not_moved_to_an_idle_worker(is_single):
     ]
     changes = place(State({N1: Worker("n1", 2, 100), N2: Worker("n2", 2, 100)}, versions, 0), 10**6)
     assert any(isinstance(change, Move) for change in changes) != is_single
+
+
+def test_the_only_process_is_the_last_to_give_up_its_memory():
+    memory, shop, kept, new = ModelMemory(200, strict=False), ("shop", 1), ("kept", 1), ("new", 1)
+    for key in (shop, kept, new):
+        memory.hold(key, 0)
+        memory.models[key].need = 100
+    for at_ms, key in enumerate((shop, kept)):
+        memory.reserve(key)
+        memory.on_loaded(key, at_ms, 1)
+    memory.keep(kept, 1)
+    memory.models[shop].is_single = True
+    assert not memory.idle_victims(new, 10**6, 10**9)
+    assert memory.make_room(new, 10**6, 10**9).unload == (kept,)
