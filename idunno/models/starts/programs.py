@@ -1,0 +1,49 @@
+"""What the other programs of a build or a start mean for an app."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Collection
+from typing import Final
+
+from idunno.models.starts.shell import ASSIGNMENT, Words
+
+_HOUSEKEEPING: Final = re.compile(
+    r"(useradd|adduser|groupadd|addgroup|usermod|chown|chmod|set|cd|ls|pwd|sleep|wait|exit|true|trap|test|\[\[?|:)( .*)?"
+    r"|(echo|printf)\b[^>]*|\S+ --version|(source|\.) \S*activate|(python[\d.]* -m )?(venv|virtualenv|compileall) .*"
+    r"|(apt|apt-get|apk|yum|dnf) (-\S+ )*(update|upgrade|clean|autoremove|purge|remove|del)\b.*"
+    r"|rm( -\w+)*( (/var|/tmp|/root|~|\$\w*CACHE)\S*)+|mkdir( -p)? /(\w+|usr/src/\w+)/?"
+    r"|(uv|poetry|pipenv|pdm) (sync|install|config|lock|export|venv|requirements)( (?!--(all-|with |extra|group)|-E)\S+)*"
+)
+"""These set up users, caches and the project's listed packages."""
+_SYSTEM_INSTALL: Final = re.compile(r"(?:sudo )?(?:apt|apt-get|apk|yum|dnf|microdnf) (?:-\S+ )*(?:install|add) (.*)")
+_PIP_INSTALL: Final = re.compile(r"(?:python[\d.]* -m |uv )?pipx?[\d.]* (?:-\S+ )*(?:install|wheel) (.*)")
+_PIP_OPTION: Final = re.compile(
+    r"(?<!\S)((-[rcew]|--(requirement|constraint|prefix|target|wheel-dir|(default-)?timeout|trusted-host))[ =]\S+"
+    r"|(?!--(extra-)?index)-\S+)"
+)
+_TOOL: Final = re.compile(r"(pip|setuptools|wheel|uv|poetry|pipenv|pdm|gunicorn|uvicorn|waitress)([\[<>=~].*)?|\./?")
+
+
+def system_packages(words: Words) -> list[str]:
+    found = _SYSTEM_INSTALL.fullmatch(_line(words))
+    return [word for word in found[1].split() if not word.startswith(("-", "."))] if found else []
+
+
+def is_housekeeping(words: Words, added: Collection[str]) -> bool:
+    """Whether an app runs alike without this program. `added`: the packages that idunno installs
+    when an app imports them."""
+    line = _line(words)
+    if found := _PIP_INSTALL.fullmatch(line):
+        packages = _PIP_OPTION.sub("", found[1]).lower().split()
+        return all(one in added or _TOOL.fullmatch(one) for one in packages)
+    return not line or bool(_HOUSEKEEPING.fullmatch(line))
+
+
+def _line(words: Words) -> str:
+    """Without the assignments before the program, and without its folder."""
+    rest = list(words)
+    while rest and ASSIGNMENT.fullmatch(rest[0]):
+        del rest[0]
+    return " ".join([posixpath.basename(rest[0]), *rest[1:]]) if rest else ""

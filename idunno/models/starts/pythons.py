@@ -1,0 +1,74 @@
+"""The Python that a project declares, and whether it is the one that runs."""
+
+from __future__ import annotations
+
+import platform
+import re
+from collections.abc import Mapping
+from typing import Final
+
+_QUOTED: Final = r"""\s*=\s*["']([^"'\n]+)["']"""
+PATTERNS: Final = {
+    ".python-version": r"^(?:c?python[-@]?)?(\d\.\d+)",
+    "runtime.txt": r"^(?:python-?)?(\d\.\d+)",
+    ".tool-versions": r"^python\s+(\d\.\d+)",
+    "pyproject.toml": rf"^(?:requires-)?python{_QUOTED}",
+    "Pipfile": rf"^python(?:_full)?_version{_QUOTED}",
+    "setup.py": rf"python_requires{_QUOTED}",
+    "setup.cfg": r"^python_requires\s*=\s*(.+)",
+    **dict.fromkeys(("environment.yml", "environment.yaml"), r"^-\s*(?:[\w-]+::)?python\s*([<>=]*\d[\d.,<>* ]*)"),
+}
+"""Where each file has its declaration."""
+
+
+def declared_in(file: str, text: str) -> str:
+    """A version or a range; "" if the file has none."""
+    lines = "\n".join(map(str.strip, text.splitlines()))
+    found = re.search(PATTERNS[file], lines, re.MULTILINE | re.IGNORECASE)
+    return found[1].strip().lstrip("=")[:80] if found else ""
+
+
+def of_image(image: str) -> str:
+    """The version in a name such as python:3.10-slim, or App Engine's python310."""
+    found = re.search(r"(?:python[:-]?|\bpy)([23])\.?(\d{1,2})\b", image)
+    return f"{found[1]}.{found[2]}" if found else ""
+
+
+def unmet(declared: Mapping[str, str]) -> list[str]:
+    """A sentence for each declaration, given by its file, that excludes this interpreter."""
+    own = platform.python_version()
+    sources: dict[str, list[str]] = {}
+    for source, wanted in declared.items():
+        if not allows(wanted, own):
+            sources.setdefault(wanted, []).append(source)
+    return [
+        f"{', '.join(files)}: the project declares Python {wanted}, but idunno runs on Python {own}"
+        for wanted, files in sources.items()
+    ]
+
+
+def allows(wanted: str, version: str) -> bool:
+    """Whether a version or range of PEP 440, Poetry or conda has this minor release."""
+    minor = _numbers(version)[:2]
+    alternatives = (re.findall(r"([<>=!~^]*)\s*(\d[\d.]*)", one) for one in wanted.split("||"))
+    return any(all(_holds(minor, sign, _numbers(text)) for sign, text in clauses) for clauses in alternatives)
+
+
+def _holds(minor: tuple[int, ...], sign: str, bound: tuple[int, ...]) -> bool:
+    is_same = minor[: len(bound)] == bound[:2]
+    match sign:
+        case ">" | ">=":
+            return minor >= bound[:2]
+        case "<":
+            return (*minor, 0) < bound
+        case "<=":
+            return minor <= bound[:2]
+        case "!=":
+            return len(bound) > 2 or not is_same
+        case "^" | "~=" if sign == "^" or len(bound) == 2:
+            return minor[0] == bound[0] and minor >= bound[:2]
+    return is_same
+
+
+def _numbers(text: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", text)))

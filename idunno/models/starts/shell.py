@@ -1,0 +1,63 @@
+"""Shell text as a list of simple commands. Conditions are not evaluated: all branches count."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, TypeAlias
+
+Words: TypeAlias = tuple[str, ...]
+
+LINE_LENGTH_MAX: Final = 8000
+LINES_MAX: Final = 2000
+ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
+_VARIABLE: Final = re.compile(r"\$(?:([A-Za-z_]\w*)|\{(\w+)(?::?[-=]([^}]*))?\})")
+_SUBSTITUTION: Final = r"\$\((?:[^()]|\((?:[^()]|\([^()]*\))*\))*\)|`[^`]*`"
+_TOKEN: Final = re.compile(
+    r"(?P<skipped>#.*|[\d&]?>+\s*(?:&\d|/dev/\w+))"  # a comment, or a redirection that makes no file
+    r"|[\d&]?[<>]+\s*[^\s;&|]*"
+    r"|(?P<operator>[;&|]+)"
+    rf"""|(?:{_SUBSTITUTION}|"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s;&|<>])+"""
+)
+_KEYWORDS: Final = ("if", "then", "else", "elif", "fi", "while", "until", "do", "done", "esac", "!", "{", "}")
+
+
+def lines_of(text: str) -> list[str]:
+    """The lines without comments, each joined with its continuations."""
+    kept = "\n".join(line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#"))
+    return [line[:LINE_LENGTH_MAX] for line in kept.replace("\\\n", " ").splitlines()[:LINES_MAX]]
+
+
+def commands_of(text: str) -> Iterator[Words]:
+    for line in lines_of(text):
+        words: list[str] = []
+        for token in _TOKEN.finditer(f"{line}\n;"):
+            if token["operator"]:
+                if words:
+                    yield tuple(words)
+                words = []
+            elif not token["skipped"] and (words or token[0] not in _KEYWORDS):
+                words.append(" ".join(words_of(token[0])))
+
+
+def words_of(text: str) -> Words:
+    try:
+        return tuple(shlex.split(text))
+    except ValueError:  # a quote is not closed
+        return tuple(text.split())
+
+
+def expanded(word: str, variables: Mapping[str, str]) -> str:
+    """The word with the values of `$NAME` and `${NAME:-DEFAULT}`. Unknown variables stay."""
+
+    def value(found: re.Match[str]) -> str:
+        default = found[0] if found[3] is None else found[3]
+        return variables.get(found[1] or found[2], default)
+
+    return _VARIABLE.sub(value, word)[:LINE_LENGTH_MAX]
+
+
+def assignments(words: Sequence[str]) -> dict[str, str]:
+    """The words of the form NAME=VALUE."""
+    return {found[1]: found[2] for found in map(ASSIGNMENT.fullmatch, words) if found}
