@@ -21,6 +21,7 @@ from idunno.base.toml_writer import toml_value
 from idunno.models.batching import Mode
 from idunno.models.hosted.needs import CPU, GPU, StatedNeeds
 from idunno.models.hosted.variables import checked_variables
+from idunno.models.hosted.web import THREADS_MAX
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
     DATETIME,
@@ -73,6 +74,7 @@ EXPECTED: Final = {
     "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take (default {CALL_S:g})",
     "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take (default {LOAD_S:g})",
     "processes": "an integer from 0: the most processes on a worker; 0 allows as many as fill its cores",
+    "threads": f"an integer from 1 to {THREADS_MAX}: the threads for a web app's handlers (default: as its command says)",
     "require": 'a list of strings: the labels that its nodes must have, as in require = ["ssd", "rack=a"]',
     "device": "what it runs on; a GPU is experimental, and only for admins",
     "env": 'environment variables, which every user can read: a line [env], and below it THRESHOLD = "0.2"',
@@ -148,6 +150,7 @@ SYNONYMS: Final = {
 
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
 _Length: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=1_000_000_000)]
+_Threads: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=THREADS_MAX)]
 _Name: TypeAlias = Annotated[str, msgspec.Meta(min_length=1)]
 _Seconds: TypeAlias = Annotated[float, msgspec.Meta(gt=0, le=TIMEOUT_MAX_S)]
 _IMAGE_KEYS: Final = tuple(_STANDARD_NAMES.get(field, field) for field in ImagePreprocessing.__struct_fields__)
@@ -163,6 +166,7 @@ _TOP_KEYS: Final = (
     "timeout",
     "load_timeout",
     "processes",
+    "threads",
     "require",
     "device",
     "env",
@@ -227,6 +231,7 @@ def read(content: bytes) -> Parts:
         timeout_s=_read_value(table, "timeout", _Seconds, ""),
         load_timeout_s=_read_value(table, "load_timeout", _Seconds, ""),
         processes=_read_value(table, "processes", _Natural, "") or 0,
+        threads=_read_value(table, "threads", _Threads, "") or 0,
         parameters=_read_value(table, "parameters", tuple[str, ...], "") or (),
         dates=_read_dates(table),
         integers=_read_value(table, "integers", tuple[str, ...], "") or (),
@@ -268,6 +273,8 @@ def write(signature: Signature) -> str:
         lines.append("# batch = true  # true: requests may share a call; false: one row a call")
     if signature.processes:
         lines.append(f"processes = {signature.processes}  # the most on a worker")
+    if signature.threads:
+        lines.append(f"threads = {signature.threads}  # for the app's handlers")
     if not signature.accelerate:
         lines.append("accelerate = false  # the model's own library runs every call")
     if signature.sources.get("parameters") == NAME:

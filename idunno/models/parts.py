@@ -39,6 +39,7 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     timeout_s: float | None = None  # for one call
     load_timeout_s: float | None = None
     processes: int = 0  # the most on a worker; 0: as many as fill its cores
+    threads: int = 0  # for a web app's handlers; 0: as its command says
     parameters: tuple[str, ...] = ()  # the names of arguments that callers may pass
     dates: dict[str, str] = {}  # each date column's format; "": it is inferred
     integers: tuple[str, ...] = ()  # the inputs of a Spark ML pipeline that were integer columns
@@ -49,5 +50,7 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def machine_version(self) -> int:
-        """The state machine version from which no worker would ignore the image settings."""
+        """The state machine version from which no worker would ignore or refuse a setting."""
+        if self.threads:
+            return 9
         return 8 if "reduce_jpeg" in self.image else 0

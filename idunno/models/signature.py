@@ -193,6 +193,8 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     variables: tuple[str, ...] = ()  # the names of its environment variables that are not secret
     in_place: bool = False  # its process compiles single estimators, whichever code calls them
     own_defaults: bool = False  # its libraries do not prefer lent packages; False: stored by a release where they did
+    threads: int = 0  # for a web app's handlers, from model.toml; 0: as its command says
+    differences: tuple[str, ...] = ()  # what a web app's project declares, and idunno does not apply
 
     @property
     def image(self) -> ImagePreprocessing | None:

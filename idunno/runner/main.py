@@ -26,6 +26,7 @@ from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from functools import cached_property, partial
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -73,6 +74,7 @@ from idunno.ipc.spawn import MODEL_NICE, STACK_SIGNAL, THREAD_VARIABLES
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import model_toml
 from idunno.models.hosted.execution import ModelPart
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import import_object, kind
 from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
@@ -90,6 +92,7 @@ from idunno.runner.load import import_libraries, load_model
 from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.spinning import Spinner
 from idunno.runner.watchdog import Watchdog
+from idunno.runner.web import main_thread
 from idunno.sandbox.child.launcher import PACKAGES
 from idunno.sandbox.child.packages import keep_own_defaults
 
@@ -431,9 +434,20 @@ def main() -> None:
         os.close(page)
     responses.write(control.encode(Ready()))
     responses.flush()
-    for request in work.requests():
+
+    def respond(request: Request) -> None:
         with threads.at_most(request.threads if isinstance(request, Run) else 0):
             responses.write(control.encode(runner.handle(request)))
         responses.flush()
-    if runner.web is not None:
-        runner.web.close()
+
+    def serve_app(load: Load) -> None:
+        for request in chain([load], requests):
+            respond(request)
+        if runner.web is not None:
+            runner.web.close()
+
+    for request in (requests := work.requests()):
+        if isinstance(request, Load) and request.runtime == WEB:
+            main_thread.lend_during(partial(serve_app, request))
+        else:
+            respond(request)

@@ -147,6 +147,8 @@ def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: 
         yield from (what, f"  {text}") if text else ()
     if urls:
         yield from ("served at", *(f"  {url}" for url in urls))
+    if found.differences:
+        yield from ("differences from its own start", *(f"  {line}" for line in found.differences))
     if found.endpoints:
         yield from ("endpoints", *(f"  /v1/{endpoint}" for endpoint in found.endpoints))
     for what, specs in (("inputs", found.inputs), ("outputs", found.outputs)):

@@ -375,7 +375,9 @@ class Models(Base):
                 )
         elif before:
             report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
-        for text in found.warnings:
+        if not checks and (text := plans.untried_notice(info, signature, access)):
+            (told or log.info)(text)
+        for text in await plans.last_warnings(self, found, signature):
             report(f"warning: {text}" + "\n" * ("\n" in text))
         if reference is not None:
             try:

@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
-from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, ModelFailed, NotFound
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.files.files import read_file
@@ -20,11 +21,14 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import launch_in
+from idunno.models.kinds.launch import START_SINCE, launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.options import ProjectOptions
+from idunno.models.signature import Signature, takes_raw
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
-from idunno.scheduler.api.calls import GET_MODEL, GetModel
+from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
+
+UNTRIED: Final = "was not tried: it has loaded, but has answered no request"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +74,7 @@ def plan_deploy(
     project = ProjectOptions(web, route, listed, relax, env or {}, secret, model=model)
     found = find_project(local, api, Choices.of(task, quantize, options or {}), project)
     files = {file.name: file.size for file in found.files}
-    notes, warnings = list(found.notes), list(found.warnings)
+    notes, warnings = list(found.notes), [*found.other_pythons, *found.warnings]
     choice = replicas.choice_for(found, WorkerCounts(workers, workers_min, workers_max))
     if choice.note:
         notes.append(choice.note)
@@ -118,9 +122,36 @@ async def dropped_options(client: Base, model: str, found: FoundModel, access: A
     ]
 
 
+async def last_warnings(client: Base, found: FoundModel, signature: Signature | None) -> list[str]:
+    """What a deployed version lacks."""
+    own = [*found.other_pythons, *found.warnings]
+    if found.runtime != WEB or signature is None:
+        return own
+    try:
+        await client._check_upgraded(START_SINCE, "its start")
+    except Incompatible:
+        return [*own, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
+    except IdunnoError:  # the model is deployed all the same
+        return own
+    return list(dict.fromkeys([*signature.differences, *found.warnings]))  # with the worker's own Python
+
+
+def untried_notice(info: ModelInfo, signature: Signature | None, access: Access) -> str:
+    """For a version without expected outputs: says so if no example or synthetic row has run."""
+    if signature is None or signature.example or info.replay is not None:  # a replay has its own report
+        return ""
+    is_code = signature.kind == WEB or (signature.kind == "python" and not signature.endpoints)
+    if not (is_code and (takes_raw(signature) or access.ports)):
+        return ""
+    takes_rows = signature.kind != WEB or signature.route
+    how = "call it, or deploy with `--expect FILE`" if takes_rows else "call it to see that it works"
+    return f"version {info.version} {UNTRIED}; {how}"
+
+
 def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> None:
     """Add what the version lacked to the error, and end it with the command to try next."""
-    lines = [f"warning: {text}" for text in found.warnings]
+    pythons = [text for text in found.other_pythons if text not in str(error)]
+    lines = [f"warning: {text}" for text in (*pythons, *found.warnings)]
     project = replace(project, env_file=project.env_file or found.unused_env_file)
     if commands := project.relaxed(str(error), found.app_commands):
         lines = (

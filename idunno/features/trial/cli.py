@@ -43,6 +43,7 @@ def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: An
     It needs no cluster, and keeps its packages for the next time. The value of each --secret comes
     from the environment variable of its name.
     """
+    from idunno.client.serving.plans import UNTRIED
     from idunno.client.temporary import trial_node
 
     began, given = time.monotonic(), given_input(data) if data else None
@@ -58,10 +59,14 @@ def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: An
         if text.startswith("warning: the sandbox"):
             warnings.add(text)
 
+    def tell(text: str) -> None:
+        if UNTRIED not in text:  # that is the next step
+            show(_as_try(text))
+
     async def answer(cluster: Cluster) -> list[Any]:
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        await cluster.deploy(NAME, path, told=lambda text: show(_as_try(text)), **options)
+        await cluster.deploy(NAME, path, told=tell, **options)
         if not data:
             return []
         found = await cluster.predict(NAME, given, params=params)

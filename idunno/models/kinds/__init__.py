@@ -71,6 +71,8 @@ class FoundModel:
     """The reason for each file or folder of a project that is not sent."""
     warnings: Sequence[str] = ()
     """What of the project the version lacks. Shown last, and in the error of a failed deploy."""
+    other_pythons: Sequence[str] = ()
+    """The warnings about a declared Python that is not this machine's."""
     unused_env_file: Path | None = None
     app_commands: str = ""
     """The commands that would serve an app which this model ignores."""

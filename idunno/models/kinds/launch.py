@@ -3,11 +3,27 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.folders import ENTRY
+
+START_SINCE: Final = 9
+"""The state machine version from which every worker obeys a Start."""
+
+
+class Start(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a web app's own command does, and what of it idunno does not apply."""
+
+    script: str = ""  # the file that runs as `__main__`, up to its run call; "": the app is imported
+    module: str = ""  # the script's name, if it runs as with `python -m`
+    arguments: tuple[str, ...] = ()  # the script's; they may name environment variables
+    serves_named: bool = False  # `Launch.app` is served, whichever app the run call has
+    threads: int = 0  # for handlers; 0: the command sets no limit
+    pythons: dict[str, str] = {}  # the version or range that each file declares
+    differences: tuple[str, ...] = ()
 
 
 class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -19,6 +35,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     path: tuple[str, ...] = ()  # more folders for sys.path, such as "src"
     env: dict[str, str] = {}  # environment variables; every user can read them
     workers: int = 0  # the worker processes that the project's command asks for; 0: it does not say
+    start: Start | None = None  # None: it is no web app, or release 0.5.0 has stored it
 
 
 class _Entry(msgspec.Struct):

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import head
+from idunno.models.projects import scripts
 from idunno.models.projects.commands import Command, commands_in
 from idunno.models.projects.folder import TESTS, TEXT_BYTES_MAX, Folder, joined
+from idunno.models.starts.recipes import Recipe
+from idunno.models.starts.servers import PYTHON
 
 APPS_MAX: Final = 100
 _FRAMEWORK: Final = re.compile(
@@ -30,7 +33,7 @@ _EXTENDS: Final = (*_ROUTES, "run", "include_router", "register_blueprint", "mou
 _PREDICTS: Final = re.compile(
     r"\.predict\w*\(|(pickle|joblib|torch|dill)\.load|load_model|InferenceSession|_pretrained"
 )
-_ASIDE: Final = re.compile(r"(?i)(^|/)(examples?|docs?|notebooks?|build|old|archive|backup|mlruns)/")
+ASIDE: Final = re.compile(r"(?i)(^|/)(examples?|docs?|notebooks?|build|old|archive|backup|mlruns)/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,11 +42,14 @@ class App:
 
     file: str
     expression: str
+    """Empty if only running the file as a script makes the app."""
     command: Command | None = None
     is_imported: bool = False
 
     def __str__(self) -> str:
         """As `--web` takes it."""
+        if not self.expression:
+            return self.file
         return f"{self.file if '/' in self.file else self.file.removesuffix('.py')}:{self.expression}"
 
 
@@ -53,27 +59,44 @@ def may_have_app(module: Path) -> bool:
     return bool(re.search(signs, head(module, TEXT_BYTES_MAX)))
 
 
-def apps_in(folder: Folder) -> list[App]:
+def apps_in(folder: Folder, env: Mapping[str, str]) -> list[App]:
+    """`env`: the deployer's variables, which a command may read."""
     names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
     names = sorted((name for name in names if _MENTION.search(folder.text(name))), key=lambda name: name.count("/"))
     factories, instances, found = set[str](), set[str](), list[App]()
     for _ in range(3):  # a class, its factory and the app may each have their own module
         found = [app for name in names for app in _Module(name, folder.tree(name), factories, instances).apps()]
     started: dict[tuple[str, str], App] = {}
-    for command in commands_in(folder):
-        is_there = _has(folder, command.file, command.expression)
-        for one in [command.expression] if is_there else [app.expression for app in found if app.file == command.file]:
-            started.setdefault((command.file, one), App(command.file, one, command))
+    used: list[Recipe] = []
+    for command in commands_in(folder, env):
+        if command.recipe not in used:  # else it only prepares the start
+            for app in _started_by(folder, command, found):
+                started.setdefault((app.file, app.expression), app)
+                used.append(command.recipe)
     files = {file for file, _ in started}
-    return [*started.values(), *(app for app in found if app.file not in files)][:APPS_MAX]
+    every = [*started.values(), *(app for app in found if app.file not in files)]
+    return (every or [App(script, "") for script in scripts.launchers(folder)])[:APPS_MAX]
+
+
+def _started_by(folder: Folder, command: Command, found: Sequence[App]) -> list[App]:
+    """The apps that a command may start. A script's app may be in another module."""
+    if _has(folder, command.file, command.expression):
+        return [App(command.file, command.expression, command)]
+    own = [App(app.file, app.expression, command) for app in found if app.file == command.file]
+    is_script = command.server.program == PYTHON and bool(scripts.run_calls(folder, command.file))
+    if own or not (is_script or command.server.program == "runserver"):
+        return own
+    modules = scripts.reached(folder, command.file)
+    others = likeliest(folder, [App(app.file, app.expression, command) for app in found if app.file in modules])
+    return [App(command.file, "", command)] if is_script and len(others) != 1 else others
 
 
 def likeliest(folder: Folder, apps: Sequence[App]) -> list[App]:
     """The apps between which nothing decides (rule 1)."""
     modules = {app.file: folder.imported(app.file)[0] for app in apps}
     signs: list[Callable[[App], object]] = [
-        lambda app: app.command and not re.search("/|compose", app.command.source),
-        lambda app: not _ASIDE.search(app.file),
+        lambda app: app.command and not re.search(r"/|compose|\.sh$", app.command.source),
+        lambda app: not ASIDE.search(app.file),
         lambda app: app.command or not any(set(modules[app.file]) < set(modules[other.file]) for other in apps),
         lambda app: any(_PREDICTS.search(folder.text(name)) for name in modules[app.file]),
         lambda app: app.command,

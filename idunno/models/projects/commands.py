@@ -5,129 +5,191 @@ from __future__ import annotations
 
 import posixpath
 import re
-import shlex
-from collections.abc import Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field
-from itertools import pairwise
-from string import Template
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
-import msgspec
-
 from idunno.models.projects.folder import TESTS, Folder, joined, parents
+from idunno.models.starts import recipes, servers, services
+from idunno.models.starts.python_code import gunicorn_options
+from idunno.models.starts.recipes import Recipe
+from idunno.models.starts.servers import PYTHON, Invocation
+from idunno.models.starts.shell import assignments
+from idunno.models.starts.steps import Shell, Step
 
-LINE_LENGTH_MAX: Final = 2000
-LINES_MAX: Final = 500
-_FILE: Final = re.compile(
-    r"(?i)(?!.*(dev|test|train))(procfile|(.*\.)?(docker|container)file([._-].*)?|((docker-)?compose|render|app)\.ya?ml)"
-)
-_START: Final = re.compile(r"web\s*:\s*\S|(command|startCommand|entrypoint):.*(corn|flask|fastapi)")
-_SERVER: Final = re.compile(
-    r"gunicorn3?|uvicorn|hypercorn|daphne|granian|waitress-serve|uwsgi|flask|fastapi|python[\d.]*"
-)
+GUNICORN_CONFIG: Final = "gunicorn.conf.py"
+_FOR_OTHER_USES: Final = re.compile(r"(?i)dev|test|train")
+_DOCKERFILE: Final = re.compile(r"(?i)(.*\.)?(docker|container)file([._-].*)?")
+_SERVICES: Final = re.compile(r"(?i)((docker-)?compose([.-](prod\w*|override))?|render|app)\.ya?ml")
+_START_SCRIPT: Final = re.compile(r"(?i)(start|run|serve|boot|(docker-)?entrypoint|gunicorn)[\w-]*\.sh")
 _TARGET: Final = re.compile(r"([\w./-]+?)(?:\.py)?(?::([A-Za-z_][\w.]*(?:\(.*\))?))?")
+_IMPLIED_TARGETS: Final = {
+    "flask": ("wsgi", "app"),
+    "quart": ("asgi", "app"),
+    "fastapi": ("main", "app", "api", "app/main", "app/app", "app/api"),
+}
 
 
 @dataclass(frozen=True, slots=True)
 class Command:
     """The start of a module of the project."""
 
-    source: str
-    """The file that has the command."""
+    recipe: Recipe
     file: str
     expression: str
     """The app in that module; "" if the command does not say."""
     directory: str | None
-    env: dict[str, str]
+    server: Invocation
+    exported: dict[str, tuple[str, str]]
+    """The source and the value of each variable that the command sets."""
+    others: list[Step]
+    """What else it runs, as `python train.py` in `python train.py && gunicorn app:app`."""
+
+    @property
+    def source(self) -> str:
+        return self.recipe.source
+
+    def starts_like(self, other: Command) -> bool:
+        """Whether an app that starts by this command gets all that the other one asks for."""
+        own, theirs = self.server, other.server
+        if PYTHON in (own.program, theirs.program) and own.arguments != theirs.arguments:
+            return False
+        return (
+            theirs.threads == own.threads
+            and theirs.workers in (0, own.workers)
+            and other.exported.keys() <= self.exported.keys()
+            and {one.words for one in other.others} <= {one.words for one in self.others}
+            and {one.text for one in theirs.unapplied(None)} <= {one.text for one in own.options}
+        )
 
 
-@dataclass(slots=True)
-class _Image:
-    """The command of a container, and where it has the project's files."""
-
-    words: list[str] = field(default_factory=list)
-    workdir: str = "/"
-    copies: list[tuple[str, str]] = field(default_factory=list)
-    env: dict[str, str] = field(default_factory=dict)
-
-    def origins(self, path: str, source: str) -> Iterator[str]:
-        """What a path in it may be in the project. Any folder above `source` may be the context."""
-        path = joined(self.workdir, path)
-        for context in parents(source):
-            for origin, target in reversed(self.copies):
-                for place in (joined(target, posixpath.basename(origin)), target):
-                    if f"{path}/".startswith(f"{place.rstrip('/')}/"):
-                        yield joined(context, origin.lstrip("/"), posixpath.relpath(path, place))
-            yield joined(context, posixpath.relpath(path, self.workdir))
-
-
-def commands_in(folder: Folder) -> Iterator[Command]:
+def recipes_in(folder: Folder) -> list[Recipe]:
+    """A start script comes last, since another file may say how it is called."""
+    declared, scripts = list[Recipe](), list[Recipe]()
     for name in folder.files:
-        if _FILE.fullmatch(posixpath.basename(name)) and not TESTS.search(name):
-            lines = _lines(folder, name)
-            web = [line.partition(":")[2] for line in lines if _START.match(line)]
-            images = [_Image(_words(one)) for one in web] or [_image(lines)]
-            yield from filter(None, (_command(folder, name, image) for image in images))
-
-
-def _lines(folder: Folder, name: str) -> list[str]:
-    text = "\n".join(line for line in map(str.strip, folder.text(name).splitlines()) if line[:1] not in "#")
-    return [line[:LINE_LENGTH_MAX] for line in text.replace("\\\n", " ").splitlines()[:LINES_MAX]]
-
-
-def _words(text: str) -> list[str]:
-    with suppress(msgspec.DecodeError):
-        return msgspec.json.decode(text, type=list[str])
-    with suppress(ValueError):  # a quote is not closed
-        return [word.rstrip(";") for word in shlex.split(text)]
-    return text.split()
-
-
-def _image(lines: list[str]) -> _Image:
-    image, starts = _Image(), dict[str, list[str]]()
-    for line in lines:
-        instruction, _, rest = line.expandtabs().partition(" ")
-        words = _words(Template(rest).safe_substitute(image.env)[:LINE_LENGTH_MAX])
-        match instruction.upper(), words:
-            case "WORKDIR", [path]:
-                image.workdir = joined(image.workdir, path)
-            case "COPY" | "ADD", [*origins, target] if "--from" not in rest:
-                image.copies += [(one, joined(image.workdir, target)) for one in origins if not one.startswith("--")]
-            case "ENV", [name, *value] if "=" not in name:
-                image.env[name] = " ".join(value)
-            case "ENV", _:
-                image.env.update(word.partition("=")[::2] for word in words)
-            case "ENTRYPOINT" | "CMD" as which, _:
-                starts[which] = words
-    image.words = [*starts.get("ENTRYPOINT", ()), *starts.get("CMD", ())]
-    return image
-
-
-def _command(folder: Folder, source: str, image: _Image) -> Command | None:
-    words: list[str] = []
-    for before, word in pairwise(["", *image.words]):
-        scripts = [one for one in image.origins(word, source) if one in folder.files] if word.endswith(".sh") else []
-        lines = _lines(folder, scripts[0]) if scripts else [word] if before == "-c" else [shlex.quote(word)]
-        for one in (one for line in lines for one in _words(line)):
-            words += one.split("=", 1) if one.startswith("--") else [one]
-    after = dict(pairwise(words))
-    directory = joined(after.get("cd", ""), after.get("--chdir", ""))
-    search = joined(directory, after.get("--app-dir") or after.get("--pythonpath", ""))
-    # Earlier commands prepare the start, as in `python train.py && gunicorn app:app`.
-    start = max(
-        (at for at, word in enumerate(words) if _SERVER.fullmatch(posixpath.basename(word))), default=len(words)
-    )
-    targets = [*words[start + 1 : start + 50], image.env.get("FLASK_APP", ""), image.env.get("APP_MODULE", "")]
-    for target in sorted(filter(None, map(_TARGET.fullmatch, targets)), key=lambda one: not one[2]):
-        if target[0] == "run" and "flask" in words:
+        base = posixpath.basename(name)
+        if TESTS.search(name) or _FOR_OTHER_USES.search(base):
             continue
+        if base.lower() == "procfile":
+            declared.append(recipes.of_procfile(name, folder.text(name)))
+        elif _DOCKERFILE.fullmatch(base):
+            declared.append(recipes.of_dockerfile(name, folder.text(name)))
+        elif _SERVICES.fullmatch(base):
+            declared += [_on_its_image(folder, one) for one in services.recipes_in(name, folder.text(name))]
+        elif _START_SCRIPT.fullmatch(base):
+            scripts.append(Recipe(name, (base,)))
+    return declared + scripts
+
+
+def commands_in(folder: Folder, env: Mapping[str, str]) -> Iterator[Command]:
+    """`env`: the deployer's variables."""
+    for recipe in recipes_in(folder):
+        yield from commands_of(folder, recipe, env)
+
+
+def commands_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> Iterator[Command]:
+    """The steps of a recipe that may start an app, the last one first."""
+    shell = Shell({**recipe.env, **env}, partial(_shell_script, folder, recipe))
+    steps = list(shell.steps(recipe.source, recipe.entrypoint + recipe.command))
+    if not steps and "APP_MODULE" in recipe.env:  # the base image has the command
+        steps = [Step(recipe.source, ("gunicorn", recipe.env["APP_MODULE"]), "")]
+    variables = {**recipe.env, **{name: value for name, (_, value) in shell.exported.items()}, **env}
+    for step in reversed(steps):
+        if (server := servers.invocation(step.source, step.words)) is None:
+            continue
+        server = _configured(folder, recipe, step, server, variables)
+        directory = joined(step.directory, server.value("chdir") or "")
+        if (target := _target(folder, recipe, directory, server, variables)) is None:
+            continue
+        possible = folder.folders if directory else parents(target[0])
+        working = next((one for one in _origins(recipe, directory) if one in possible), None)
+        exported = dict(shell.exported)
+        for option in (one for one in server.options if one.name == "env"):
+            exported |= {name: (option.source, value) for name, value in assignments([option.value]).items()}
+        yield Command(recipe, *target, working, server, exported, [one for one in steps if one is not step])
+
+
+def _on_its_image(folder: Folder, service: Recipe) -> Recipe:
+    """A service with what it takes from its Dockerfile to find its command and files."""
+    if service.dockerfile not in folder.files:
+        return service
+    image = recipes.of_dockerfile(service.dockerfile, folder.text(service.dockerfile))
+    return replace(
+        service,
+        command=service.command or (() if service.entrypoint else image.command),
+        entrypoint=service.entrypoint or image.entrypoint,
+        env=image.env | service.env,
+        workdir=image.workdir if service.workdir == "/" else service.workdir,
+        copies=image.copies,
+    )
+
+
+def _origins(recipe: Recipe, path: str) -> Iterator[str]:
+    """What a path of a recipe may be in the project. Any folder above it may be the context."""
+    path = joined(recipe.workdir, path)
+    for context in parents(recipe.dockerfile or recipe.source):
+        for origin, target in reversed(recipe.copies):
+            for place in (joined(target, posixpath.basename(origin)), target):
+                if f"{path}/".startswith(f"{place.rstrip('/')}/"):
+                    yield joined(context, origin.lstrip("/"), posixpath.relpath(path, place))
+        yield joined(context, posixpath.relpath(path, recipe.workdir))
+
+
+def _file(folder: Folder, recipe: Recipe, *paths: str) -> str:
+    """The project's name of the first of these files that exists, or ""."""
+    return next((one for path in paths for one in _origins(recipe, path) if one in folder.files), "")
+
+
+def _shell_script(folder: Folder, recipe: Recipe, path: str) -> tuple[str, str] | None:
+    name = _file(folder, recipe, path)
+    text = folder.text(name) if name else ""
+    return (name, text) if name.endswith(".sh") or re.match(r"#!.*sh\b", text) else None
+
+
+def _configured(folder: Folder, recipe: Recipe, step: Step, server: Invocation, env: Mapping[str, str]) -> Invocation:
+    """With the options of its variables and its configuration file. The last one wins."""
+    defaults = servers.default_options(step.source, server.program, env)
+    if server.program != "gunicorn":
+        return replace(server, options=(*defaults, *server.options))
+    given = replace(server, options=(*servers.gunicorn_arguments(step.source, env), *server.options))
+    path = (given.value("config") or GUNICORN_CONFIG).removeprefix("file:")
+    if path.startswith("python:"):
+        path = path.removeprefix("python:").replace(".", "/") + ".py"
+    config = _file(folder, recipe, joined(step.directory, path))
+    if not config or not folder.tree(config).body:
+        return replace(server, options=(*defaults, *given.options))
+    others = (one for one in given.options if one.name != "config")
+    return replace(server, options=(*defaults, *gunicorn_options(config, folder.tree(config), env), *others))
+
+
+def _target(
+    folder: Folder, recipe: Recipe, directory: str, server: Invocation, env: Mapping[str, str]
+) -> tuple[str, str] | None:
+    """The file that it starts, and the app's expression."""
+    if server.program in (PYTHON, "runserver"):
+        is_module = server.arguments[0] == "-m"
+        path = joined(directory, server.arguments[1].replace(".", "/") if is_module else server.arguments[0])
+        file = _file(folder, recipe, f"{path}/__main__.py", f"{path}.py" if is_module else path)
+        return (file, "") if file.endswith(".py") else None
+    search = joined(directory, server.value("app_dir", "pythonpath") or "")
+    for target in filter(None, map(_TARGET.fullmatch, _named_targets(server, env))):
         path = joined(search, target[1] if "/" in target[1] else target[1].replace(".", "/"))
-        files = (one for end in ("/__init__.py", ".py") for one in image.origins(path + end, source))
-        if file := next((one for one in files if one in folder.files), ""):
-            is_factory = target[2] and "(" not in target[2] and ("--factory" in words or "--call" in words)
-            possible = folder.folders if directory else parents(file)
-            working = next((one for one in image.origins(directory, source) if one in possible), None)
-            env = {name: value.removeprefix(f"{image.workdir}/") for name, value in image.env.items()}
-            return Command(source, file, (target[2] or "") + "()" * bool(is_factory), working, env)
+        if file := _file(folder, recipe, f"{path}/__init__.py", f"{path}.py", f"src/{path}.py"):
+            expression = target[2] or server.value("callable") or ""
+            is_factory = expression and "(" not in expression and server.value("factory", "call") is not None
+            return file, f"{expression}()" if is_factory else expression
     return None
+
+
+def _named_targets(server: Invocation, env: Mapping[str, str]) -> list[str]:
+    """What may name the app, the likeliest first."""
+    named = [*server.arguments, server.value(*servers.TARGET_OPTIONS) or ""]
+    if server.program in _IMPLIED_TARGETS:
+        if named[0] not in ("run", "dev"):  # as in `flask db upgrade`
+            return []
+        named = [*named[1:], env.get(f"{server.program.upper()}_APP", "")]
+        return named if any(named) else list(_IMPLIED_TARGETS[server.program])
+    # An unknown option without a value may have taken the app for one.
+    taken = [one.value for one in server.options if ":" in one.value]
+    return sorted([*named, *taken], key=lambda one: ":" not in one)

@@ -24,15 +24,17 @@ from idunno.models.kinds import FoundModel, find_model, kind
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import Launch, launch_of
+from idunno.models.kinds.launch import Launch, Start, launch_of
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects import apps, saved_models, sending
 from idunno.models.projects.apps import App
+from idunno.models.projects.differences import declared_pythons
 from idunno.models.projects.drafts import draft_advice
 from idunno.models.projects.folder import HIDDEN, Folder, parents
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.packages import LISTS, cannot_install, packages_of
 from idunno.models.projects.web_app import web_version
+from idunno.models.starts import pythons
 
 _ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
 
@@ -52,7 +54,19 @@ def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions
 
 def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
     folder = Folder(path)
-    every = [] if api or choices else apps.apps_in(folder)
+    try:
+        return _chosen_in(folder, api, choices, options)
+    except InvalidArgument as error:
+        sources = [name for name in folder.files if name.endswith(".py") and not folder.tree(name).body]
+        invalid = next((name for name in sources if name in folder.invalid), None)
+        if invalid is None or not (others := pythons.unmet(declared_pythons(folder, invalid))):
+            raise
+        raise InvalidArgument(f"{invalid} does not parse ({others[0]}): {error}") from None
+
+
+def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
+    path = folder.root
+    every = [] if api or choices else apps.apps_in(folder, options.env)
     likely = apps.likeliest(folder, apps.named(folder, every, options.web) if options.web else every)
     if options.web or options.route:
         return _of_app(folder, likely, every, options)
@@ -82,7 +96,7 @@ def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) ->
     if path.suffix != ".py" or api or choices or not (options.web or apps.may_have_app(path)):
         return _finished(path, find_model(path, api, choices), Launch(), options, is_discovered=False)
     folder = Folder(_project_of(path))
-    every, name = apps.apps_in(folder), os.path.relpath(path, folder.root)
+    every, name = apps.apps_in(folder, options.env), os.path.relpath(path, folder.root)
     own = [app for app in every if app.file == name]
     if options.web:
         web = options.web if ":" in options.web else f"{name}:{options.web}"
@@ -201,6 +215,12 @@ def _finished(
         options.refuse_for(f"a model of kind {found.runtime}, which runs no code")
     if options.route and found.runtime != WEB:
         raise InvalidArgument(f"--route is for a web app, but {root} is a model of kind {found.runtime}: omit it")
+    if found.runtime != WEB and found.settings().threads:
+        raise InvalidArgument(
+            f"`threads` in model.toml is for a web app, but {root} is of kind {found.runtime}: omit it"
+        )
+    if runs_code:
+        found = _with_differences(found, launch, folder)
     if folder is not None and folder.skipped.get(entry["entry"]) == IGNORE:
         raise InvalidArgument(f"{IGNORE} names {entry['entry']}, which is the model in {root}: deploy another file")
     secret = options.env_file
@@ -229,6 +249,11 @@ def _finished(
         ]
     found = replace(found, files=list(named.values()), notes=notes, machine_version=version, left_out=left_out)
     return found if secret or not any(name.endswith(".py") for name in named) else _with_env_warning(root, found)
+
+
+def _with_differences(found: FoundModel, launch: Launch, folder: Folder | None) -> FoundModel:
+    start = launch.start or Start(pythons=declared_pythons(folder, _entry(found)["entry"]) if folder else {})
+    return replace(found, warnings=[*start.differences, *found.warnings], other_pythons=pythons.unmet(start.pythons))
 
 
 def _with_env_warning(root: Path, found: FoundModel) -> FoundModel:

@@ -82,9 +82,13 @@ class Folder:
             self.files[name] = path
         return not why
 
+    def is_readable(self, name: str) -> bool:
+        """Whether `text` takes it. A hidden file is not sent, but may declare something."""
+        return name in self.files or self.skipped.get(name) == HIDDEN
+
     def text(self, name: str) -> str:
         """The beginning of a file, whatever its encoding is."""
-        with self.files[name].open("rb") as file:
+        with (self.root / name).open("rb") as file:
             content = file.read(TEXT_BYTES_MAX)
         with suppress(UnicodeDecodeError):
             return document_text(content).replace("\r\n", "\n")

@@ -25,6 +25,8 @@ from idunno.models.projects.folder import HIDDEN, TESTS, Folder, joined, parents
 CREDENTIALS: Final = "credentials"
 PLACEHOLDER: Final = ".keep"
 PLACEHOLDERS_MAX: Final = 50
+SMALL_BYTES_MAX: Final = 10_000_000
+"""A lookup table, rather than training data."""
 _CREDENTIALS: Final = re.compile(
     r"(?i).*\.(env|key|p12|pfx|ppk|jks|keytab|tfvars|tfstate.*)|id_(rsa|dsa|ecdsa|ed25519)|kubeconfig|pip\.conf"
     r"|(.*[._-])?(secrets?|credentials?|creds|passwords?|(api|access)[_-]?keys?)(\.(json|ya?ml|toml|ini|cfg|txt|csv))?"
@@ -59,7 +61,9 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
     patterns |= {"nltk_data", *(("mlruns", "mlartifacts") if re.search("(runs|models):/", " ".join(words)) else ())}
     patterns |= (given := _words(variables)) & folder.folders
     words |= certain | passed | given
+    words |= {word.removeprefix("file:").partition("?")[0] for word in words}  # a URI of SQLite
     found, read = {*modules, *{model_toml.NAME} & folder.files.keys()}, set[str]()
+    found |= _small_files_by_stem(folder, modules, words)
     while True:
         ends = {re.split(r"[/\\]", word)[-1].lower() for word in words}
         found |= {name for name in folder.files if posixpath.basename(name).lower() in ends}
@@ -71,6 +75,20 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
         read |= new
         words = _words([folder.text(name) for name in new])
         patterns = {word for word in words if "/" in word} & folder.folders
+
+
+def _small_files_by_stem(folder: Folder, modules: Sequence[str], words: set[str]) -> set[str]:
+    """Code may add a file's suffix in a way that is not followed, also to its own name."""
+    stems = {posixpath.basename(word) for word in words}
+    own = {name.removesuffix(".py") for name in modules}
+    suffixes = {word.lstrip("*.") for word in words}
+    found = set()
+    for name, path in folder.files.items():
+        stem, _, suffix = name.rpartition(".")
+        is_named = suffix in suffixes and (posixpath.basename(stem) in stems or stem in own)
+        if is_named and not _WRITTEN.search(name) and path.stat().st_size <= SMALL_BYTES_MAX:
+            found.add(name)
+    return found
 
 
 def _words(texts: Sequence[str]) -> set[str]:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import posixpath
 import re
-import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
@@ -17,26 +19,34 @@ from idunno.models.kinds import FoundModel, links_out
 from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import Launch
+from idunno.models.kinds.launch import START_SINCE, Launch, Start
 from idunno.models.kinds.usage import used_files
-from idunno.models.projects import sending
+from idunno.models.projects import scripts, sending, starting
 from idunno.models.projects.apps import App, json_routes
+from idunno.models.projects.differences import Declarations
 from idunno.models.projects.folder import TESTS, Folder, Import, joined, parents
 from idunno.models.projects.known_packages import IMPORTS
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.packages import LISTS
+from idunno.models.projects.starting import Choice
+from idunno.models.starts.credentials import redacted
+from idunno.models.starts.servers import PYTHON
 
 _MODEL: Final = re.compile(r"(?i)[^*]*\w\.(pkl|pickle|joblib|sav|bin|skops|onnx|pth?|h5|hdf5|keras|cbm|ubj|bst|tflite)")
-_OF_THE_IMAGE: Final = re.compile(
-    r"(PYTHON|PIP|POETRY|UV_|LC_|DEBIAN|FLASK_(APP|RUN)|VIRTUAL_ENV).*|PATH|LANG|PORT|HOST|(APP_)?HOME|APP_MODULE"
-)
 _BY_FILE: Final = "<project>"
 """Marks the paths that begin with `__file__`, which do not depend on the working directory."""
 
 
 def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named: bool) -> tuple[FoundModel, Launch]:
     """Raises InvalidArgument, OSError."""
-    modules, needs = folder.imported(app.file)
+    settings = model_toml.of_folder(folder.root)
+    env, secrets = {**settings.env, **options.env}, _text_of(options.env_file)
+    choice = starting.choose(folder, app, env, is_named=bool(options.web))
+    declared = Declarations(folder, app, choice, env)
+    values = [*env.values(), *(value for _, value in declared.variables().values()), *re.findall(r"[\w.]+", secrets)]
+    entries = dict.fromkeys(filter(None, [app.file, choice.script]))
+    modules = list(dict.fromkeys(name for entry in entries for name in scripts.reached(folder, entry, values)))
+    needs = [need for entry in entries for need in folder.imported(entry)[1]]
     # This search also follows pickles, and imports that need the code's own changes of sys.path.
     sources = {name: path for name, path in folder.files.items() if name.endswith(".py") or _MODEL.fullmatch(name)}
     used = [name for name in used_files(sources, modules, set(sources)) if name.endswith(".py")]
@@ -44,17 +54,15 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     code = CodePaths({name: folder.tree(name) for name in used})
     marked = CodePaths({f"{_BY_FILE}/{name}": folder.tree(name) for name in modules})
     launch = _launch(folder, app, needs, marked)
-    secrets = (
-        options.env_file.read_text(errors="ignore").replace("\0", "")
-        if options.env_file and options.env_file.is_file()
-        else ""
-    )
-    named = sending.named_files(folder, used, code, [*options.env.values(), secrets])
+    given = {*env, *options.access.secret_names, *re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)}
+    differences = declared.differences(modules, given, settings.timeout_s, has_env_file=bool(options.env_file))
+    start = replace(_start(choice, launch), pythons=declared.pythons(), differences=differences)
+    launch = replace(launch, workers=choice.server.workers, start=start)
+    named = sending.named_files(folder, used, code, [*env.values(), *start.arguments, secrets])
     files, left_out = sending.choose_files(folder, named, only_named=only_named)
     sent = {file.name: file for file in (*files, *toml_files(folder.root / model_toml.NAME))}
 
-    notes = [f"serving the web app {app}" + (f", as {app.command.source} does" if app.command else "")]
-    notes[0] += f", in the working directory {launch.directory}/" if launch.directory else ""
+    notes = [_serving(app, choice, launch.directory, settings.threads)]
     lacks = list(_unsent(folder.skipped | left_out, code))
     for path, name in _absent(folder, marked, launch.directory):
         if same := _meant(folder, app, name, list(sent)):
@@ -62,18 +70,51 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
             notes.append(f"{same} is also sent as {name}, where the app looks for it")
         elif _MODEL.fullmatch(path):
             lacks.append(_missing_model(folder, path, modules))
-    if app.command and (
-        names := [n for n in app.command.env if n not in options.env and not _OF_THE_IMAGE.fullmatch(n)]
-    ):
-        flags = " ".join(_flag(name, app.command.env[name]) for name in names)
-        lacks.append(f"the ENV lines of {app.command.source} are not applied: if the app needs them, add {flags}")
+    if redacted(arguments := " ".join(start.arguments)) != arguments:
+        lacks.append(f"every user can read the arguments of {start.script}, which may hold credentials: use `--secret`")
     if links := links_out(folder.root, files):
         notes.append(f"symbolic links point outside {folder.root}, and their targets are uploaded: {some_of(links)}")
     if not options.route and (routes := json_routes(folder, modules)):
         notes.append(f"if POST {routes[0]} has no side effects, add `--route {routes[0]}` for retries and batch jobs")
     files = sorted(sent.values(), key=lambda file: (file.name != app.file, not _MODEL.fullmatch(file.name)))
     files += sending.placeholders(folder, sent, code)
-    return FoundModel(WEB, files, notes, left_out=left_out, warnings=lacks), launch
+    version = 0 if app.expression else START_SINCE  # an earlier worker could not even import it
+    return FoundModel(WEB, files, notes, machine_version=version, left_out=left_out, warnings=lacks), launch
+
+
+def _text_of(env_file: Path | None) -> str:
+    return env_file.read_text(errors="ignore").replace("\0", "") if env_file and env_file.is_file() else ""
+
+
+def _serving(app: App, choice: Choice, directory: str, threads: int) -> str:
+    parts = [f"serving the web app {app}"]
+    if choice.script:
+        parts[0] += f" by running {choice.script}"
+    if choice.command:
+        parts.append(f"as {choice.command.source} does")
+    if threads := threads or choice.server.threads:
+        parts.append("with one thread" if threads == 1 else f"with {threads} threads")
+    if directory:
+        parts.append(f"in the working directory {directory}/")
+    return ", ".join(parts)
+
+
+def _start(choice: Choice, launch: Launch) -> Start:
+    start = Start(choice.script, serves_named=choice.serves_named, threads=choice.server.threads)
+    if not choice.script:
+        return start
+    if choice.command is not None and choice.server.program == PYTHON and choice.command.file == choice.script:
+        inside = re.escape(f"{choice.command.recipe.workdir}/")
+        first, *rest = (re.sub(f"(^|=){inside}", r"\1", one) for one in choice.server.arguments)
+        module = rest.pop(0) if first == "-m" else ""
+        return replace(start, module=module, arguments=tuple(rest))
+    # Without a command, a script in a package runs as a module, since its imports may be relative.
+    top = re.split("[.:]", launch.app)[0]
+    for root in (launch.directory, *launch.path):
+        if choice.script.startswith(f"{joined(root, top)}/"):
+            module = choice.script.removeprefix(f"{root}/").removesuffix(".py")
+            return replace(start, module=module.replace("/", "."))
+    return start
 
 
 def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths) -> Launch:
@@ -82,6 +123,8 @@ def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths) 
     if any(not one.name for one in needs):
         raise InvalidArgument(f"{folder.root} is a package with relative imports: deploy the folder above it")
     packages = [one.root for one in needs if app.file.startswith(f"{joined(one.root, one.name)}/")]
+    if posixpath.basename(module) in ("asgi", "wsgi"):  # Django imports its package by a string
+        packages += [one for one in parents(app.file) if joined(one, "manage.py") in folder.files]
     base = min(packages, key=len, default=posixpath.dirname(module))
     paths = code.certain(), code.passed()
 
@@ -156,8 +199,3 @@ def _unsent(left_out: Mapping[str, str], code: CodePaths) -> Iterator[str]:
     for name, why in left_out.items():
         if posixpath.basename(name.rstrip("/")) in parts and ".env" not in name and why != IGNORE:
             yield f"the app names {name}, which is left out ({why}): `!{name}` in {IGNORE} sends it, for all users to read"
-
-
-def _flag(name: str, value: str) -> str:
-    is_secret = re.search("(?i)key|secret|token|pass|pwd|auth|cred", name) or "@" in value
-    return shlex.join(["--secret", name] if is_secret else ["--env", f"{name}={value}"])

@@ -128,6 +128,7 @@ def signature_of(
         timeout_s=settings.timeout_s or 0.0,
         load_timeout_s=settings.load_timeout_s or 0.0,
         processes=settings.processes,
+        threads=settings.threads,
     )
     policy = BatchPolicy(merged=True, whole=settings.batch == "request", size=batch)
     if settings.batch is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from idunno.models.hosted.web import WebRequest
@@ -17,9 +18,16 @@ Send: TypeAlias = Callable[[Message], Awaitable[None]]
 
 
 class WebApp(Protocol):
-    """An app whose event loop runs in a thread of its own."""
+    """An app whose event loop runs in another thread than the runner's."""
 
     loop: asyncio.AbstractEventLoop
+    folder: Path
+    """It has the app's code."""
+    threads: int
+    """For its handlers."""
+
+    def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
+        """Call it in `loop`, with the context variables that the app's start has set."""
 
     async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
         """Run one request, in `loop`. `receive` gives the whole body at once, and `send` does

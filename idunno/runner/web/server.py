@@ -2,8 +2,9 @@
 
 Rule 1: a step waits for the next event of its call, while other steps are served.
 Rule 2: a handler that times out is cancelled alone. The agent kills the process only if the loop is
-        blocked, or HUNG_MAX handlers time out while no other responds.
-Rule 3: batches of rows wait for the loop, so they are passed on to the main thread.
+        blocked, or HUNG_MAX handlers, or one for each thread, time out while no other responds.
+Rule 3: batches of rows wait for the loop, so they are passed on to the runner's thread.
+Rule 4: the app's busy threads count as an open request, so that a drain waits for them.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from idunno.models.signature import call_timeout_s
 from idunno.models.timeouts import how_to_raise
 from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
+from idunno.runner.web.app_threads import AppThreads
 from idunno.runner.web.call import AppCall
 
 TICK_S: Final = 0.1
@@ -48,7 +50,7 @@ _NO_EVENT: Final = WebEvent()
 
 
 class WebServer:
-    """To the main thread it is a channel that carries only batches of rows."""
+    """To the runner's thread it is a channel that carries only batches of rows."""
 
     def __init__(self, app: WebApp, packets: Packets, activity: Activity, context: CallContext) -> None:
         self._app, self._loop, self._packets, self._activity, self._context = app, app.loop, packets, activity, context
@@ -59,14 +61,15 @@ class WebServer:
         self._batches: deque[Packet] = deque()  # at most one of each gateway that the node has started
         self._has_batch, self._wake = os.pipe()
         self._is_ticking, self._hung = False, 0
+        self._threads = AppThreads(str(app.folder))
         self._tick_s = self._cpu_s = 0.0  # the clocks at the last tick
         self._ended_s: list[float] = []  # the durations of requests since then
         self._progress_s = self._stacks_due_s = 0.0
         # The app's threads inherit this. Else those that only wait for the GIL preempt its holder.
-        self._loop.call_soon_threadsafe(os.sched_setscheduler, 0, os.SCHED_BATCH, os.sched_param(0))
-        self._loop.call_soon_threadsafe(self._loop.add_reader, packets.fileno(), self._on_readable)
+        app.call_soon(os.sched_setscheduler, 0, os.SCHED_BATCH, os.sched_param(0))
+        app.call_soon(self._loop.add_reader, packets.fileno(), self._on_readable)
 
-    # -- in the main thread ------------------------------------------------------------------------
+    # -- in the runner's thread --------------------------------------------------------------------
 
     def fileno(self) -> int:
         return self._has_batch
@@ -162,7 +165,8 @@ class WebServer:
         call.close(time.monotonic() + self._timeout_s)
 
     def _respond(self, step: int, event: WebEvent = _NO_EVENT, data: bytes = b"", **fields: Any) -> None:
-        response = BatchResponse(step, [], 0.0, open_streams=len(self._calls or self._running), web=event, **fields)
+        still_open = len(self._calls or self._running) or int(self._is_ticking)
+        response = BatchResponse(step, [], 0.0, open_streams=still_open, web=event, **fields)
         self._outbox.put(encode(response), [data])
 
     def _refuse(self, step: WebStep, error: IdunnoError) -> None:
@@ -189,9 +193,11 @@ class WebServer:
                 self._close(call)
             self._answer_if_ready(call, is_due=True)
         busy_s = min(cpu_s - self._cpu_s, now_s - self._tick_s)  # waiting for a database is no load
+        has_requests = bool(self._calls or self._running)
+        self._is_ticking = has_requests or self._threads.are_busy()
         self._respond(0, calls=CallLoad(self._ended_s[:REQUESTS_MAX], busy_s, 0.0))
-        self._is_ticking = bool(self._calls or self._running)
-        alive_s = now_s - self._timeout_s if self._hung >= HUNG_MAX else now_s if self._is_ticking else 0.0
+        is_hung = self._hung >= min(HUNG_MAX, self._app.threads)
+        alive_s = now_s - self._timeout_s if is_hung else now_s if has_requests else 0.0
         self._activity.on_web_tick(alive_s, now_s - self._tick_s, now_s)
         self._tick_s, self._cpu_s, self._ended_s = now_s, cpu_s, []
         if self._is_ticking:

@@ -5,20 +5,20 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-import threading
 import traceback
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
-from contextlib import suppress
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextvars import copy_context
 from importlib import import_module
-from importlib.util import find_spec
+from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 from idunno.base.errors import ModelFailed
-from idunno.models.hosted.web import SHUTDOWN_S, WebRequest
+from idunno.models.hosted.web import SHUTDOWN_S, WSGI_THREADS, WebRequest
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
+from idunno.runtimes.web.prefixes import PREFIX
 
 T = TypeVar("T")
 _FAILURE: Final = b"Internal Server Error"
@@ -26,46 +26,49 @@ _FAILURE_HEADERS: Final = [(b"content-type", b"text/plain; charset=utf-8"), (b"c
 
 
 class Host:
-    """A started app (runner/interface/web.py). Raises what `import_app` or its startup raises."""
+    """An app in the running event loop (runner/interface/web.py). `threads`: for its handlers, or
+    0 for the default. `handlers` replaces a WSGI app's pool."""
 
-    def __init__(self, import_app: Callable[[], Any]) -> None:
-        loops = import_module("uvloop") if find_spec("uvloop") else asyncio  # as uvicorn chooses
-        self.loop: asyncio.AbstractEventLoop = loops.new_event_loop()
-        imported: Future[Any] = Future()
-        threading.Thread(target=self._run, args=(import_app, imported), name="web app", daemon=True).start()
-        self.app = self._asgi = imported.result()
-        if not _is_asgi(self.app):
+    def __init__(self, app: Any, folder: Path, threads: int, handlers: Executor | None = None) -> None:
+        self.app = self._asgi = app
+        self.loop, self.folder, self.threads = asyncio.get_running_loop(), folder, threads or WSGI_THREADS
+        if not is_asgi(app):
             from idunno.runtimes.web.wsgi import WsgiAdapter
 
-            self._asgi = WsgiAdapter(self.app)
-        self._path_has_root = self._asgi is not self.app or _strips_root_path(self.app)
+            self._asgi = WsgiAdapter(app, self.threads, handlers)
+        elif threads:
+            _limit_threads(threads)
+        self._context = copy_context()
         self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)
-        self.wait(self._lifespan.start())
+        self._is_closed, self._stopped = False, asyncio.Event()
 
-    def _run(self, import_app: Callable[[], Any], imported: Future[Any]) -> None:
-        """The import runs here too: objects such as SQLite's connections belong to a thread."""
-        asyncio.set_event_loop(self.loop)
+    async def run(self, started: Future[Host]) -> None:
+        """Returns after `close`. anyio keeps its threads as long as this task runs."""
         try:
-            imported.set_result(import_app())
-        except BaseException as error:  # noqa: BLE001 - raised in the loading thread
-            imported.set_exception(error)
-            self.loop.close()
-            return
-        # anyio ends its threads with this task. Without one, each request would start a new thread.
-        self.root = self.loop.create_task(asyncio.Event().wait())
-        with suppress(asyncio.CancelledError):
-            self.loop.run_until_complete(self.root)
+            await self._lifespan.start()
+        except Exception as error:
+            started.set_exception(error)  # a script may catch it
+            raise
+        started.set_result(self)
+        await self._stopped.wait()
+
+    def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
+        self.loop.call_soon_threadsafe(callback, *arguments, context=self._context.copy())
 
     def wait(self, work: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Run `work` in the app's loop, from another thread."""
-        return asyncio.run_coroutine_threadsafe(work, self.loop).result(timeout_s)
+        return self._context.copy().run(asyncio.run_coroutine_threadsafe, work, self.loop).result(timeout_s)
 
     def close(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
         try:
             self.wait(self._lifespan.stop(), SHUTDOWN_S)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the process ends all the same
             traceback.print_exception(error)
+        self.call_soon(self._stopped.set)
 
     async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
         last: Message | None = None
@@ -86,16 +89,19 @@ class Host:
             await send({"type": "http.response.body", "body": _FAILURE})
 
     def _scope(self, request: WebRequest) -> dict[str, Any]:
-        path = request.root_path.encode() + request.path if self._path_has_root else request.path
+        path = unquote(request.path)
+        # Else a router that strips the prefix would see another path than the middleware before it.
+        prefix = "" if request.root_path in path else request.root_path
         return {
             "type": "http",
             "asgi": {"version": "3.0", "spec_version": "2.3"},  # from 2.4 on, `send` raises after a disconnect
             "http_version": request.http_version,
             "method": request.method,
             "scheme": request.scheme,
-            "root_path": request.root_path,
-            "path": unquote(path),
-            "raw_path": path,
+            "root_path": prefix,
+            PREFIX: prefix,
+            "path": path,
+            "raw_path": request.path,
             "query_string": request.query,
             "headers": request.headers,
             "client": request.client,
@@ -138,15 +144,13 @@ class Lifespan:
             raise self._error or ModelFailed(f"the app's {name} failed: {last_line}")
 
 
-def _is_asgi(app: Any) -> bool:
+def is_asgi(app: Any) -> bool:
     is_async = inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__)
     return is_async or "receive" in inspect.signature(app).parameters
 
 
-def _strips_root_path(app: Any) -> bool:
-    """Whether the app expects `path` to begin with `root_path`, as ASGI says. Starlette does so
-    since 0.35, but FastAPI replaces `root_path` if it has one of its own."""
-    if (starlette := sys.modules.get("starlette")) is None or not hasattr(app, "__dict__"):
-        return True
-    has_own = "router" in vars(app) and vars(app).get("root_path")
-    return not has_own and tuple(map(int, starlette.__version__.split(".")[:2])) >= (0, 35)
+def _limit_threads(threads: int) -> None:
+    """Those for an ASGI app's `def` routes: Starlette uses anyio's, and Quart the loop's."""
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(threads))
+    if "anyio" in sys.modules:
+        import_module("anyio.to_thread").current_default_thread_limiter().total_tokens = threads

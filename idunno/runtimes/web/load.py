@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import traceback
-from functools import partial
 from typing import Any, NoReturn
 
 from idunno.base.errors import ModelFailed
@@ -14,13 +13,13 @@ from idunno.models.kinds.launch import launch_of
 from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runtimes.common import openapi
 from idunno.runtimes.web.host import Host
-from idunno.runtimes.web.importing import import_app
 from idunno.runtimes.web.route import Route, fetch
+from idunno.runtimes.web.starting import start_app
 
 
 def load(setup: Setup) -> Predictor:
     launch = launch_of(setup.folder)
-    host = Host(partial(import_app, setup.folder, launch))
+    host = start_app(setup.folder, launch)
     warnings: list[str] = []
     fields = _checked_fields(host, launch.route, warnings) if launch.route and setup.signature is None else {}
     return BuiltInPredictor(

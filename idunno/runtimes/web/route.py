@@ -94,7 +94,7 @@ class Route:
                 except ModelFailed as error:
                     responses[at] = Response(502, body=bytearray(str(error).encode()))
 
-        await asyncio.gather(*(post_next() for _ in bodies[:ROWS_AT_ONCE]))
+        await asyncio.gather(*(post_next() for _ in bodies[: min(ROWS_AT_ONCE, self._host.threads)]))
         return [responses[at] for at in range(len(bodies))]
 
     def _error(self, response: Response) -> str:

@@ -5,20 +5,21 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import Iterator
-from typing import Any, Final
+from concurrent.futures import Executor
+from typing import Any
 
 from a2wsgi import WSGIMiddleware
 
 from idunno.runner.interface.web import Receive, Send
 
-THREADS: Final = 40
-"""As many as FastAPI has for its `def` routes."""
-
 
 class WsgiAdapter:
-    def __init__(self, app: Any) -> None:
+    def __init__(self, app: Any, threads: int, handlers: Executor | None) -> None:
         self._app = app
-        self._middleware: Any = WSGIMiddleware(self._chunks, workers=THREADS, send_queue_size=2)
+        self._middleware: Any = WSGIMiddleware(self._chunks, workers=threads, send_queue_size=2)
+        if handlers is not None:
+            self._middleware.executor = handlers  # type: ignore[assignment]
+        self._is_multithread = threads > 1
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -50,6 +51,9 @@ class WsgiAdapter:
     def _chunks(self, environ: Any, start_response: Any) -> Iterator[bytes]:
         """The WSGI app that a2wsgi runs."""
         body, query, over = environ["asgi.scope"].pop("idunno")
+        if over.cancelled():  # it has timed out while it waited for a thread
+            return
+        environ["wsgi.multithread"] = self._is_multithread
         environ["wsgi.input"], environ["wsgi.input_terminated"] = io.BytesIO(body), True
         environ["QUERY_STRING"] = query.decode("latin-1")
         chunks = self._app(environ, start_response)

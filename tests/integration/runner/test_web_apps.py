@@ -16,7 +16,7 @@ from idunno.inputs.tensors.feeds import feeds
 from idunno.models.hosted.web import WebRequest
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import RowsRejected
-from idunno.models.kinds.launch import Launch
+from idunno.models.kinds.launch import Launch, Start
 from idunno.runner.load import load_model
 from idunno.runtimes.web.route import fetch
 from tests.support.frames import read_all
@@ -51,9 +51,10 @@ def load(tmp_path, monkeypatch):
     monkeypatch.setitem(vars(sys.modules["__main__"]), "__getattr__", object().__getattribute__)
     hosts = []
 
-    def load(*sources, app="app", route=""):
+    def load(*sources, app="app", route="", is_stored=False):
         (tmp_path / "served.py").write_text("\n".join(map(textwrap.dedent, sources)))
-        entry = {"entry": "served.py", "api": "", "launch": Launch(f"served:{app}", route)}
+        launch = Launch(f"served:{app}", route, start=None if is_stored else Start())
+        entry = {"entry": "served.py", "api": "", "launch": launch}
         (tmp_path / ENTRY).write_bytes(msgspec.json.encode(entry))
         model = load_model("web", str(tmp_path), 1)
         hosts.append(model.inner.web)
@@ -63,7 +64,6 @@ def load(tmp_path, monkeypatch):
     sys.modules.pop("served", None)
     for host in hosts:
         host.close()
-        host.loop.call_soon_threadsafe(host.root.cancel)
 
 
 def get(model, path="/"):
@@ -135,14 +135,15 @@ def test_a_factory_is_called(load, name, text):
         "model = 'loaded'\nif __name__ == '__main__':\n    model = 'only for debugging'",
     ],
 )
-def test_a_script_has_its_model_and_starts_no_server(load, ending):
-    assert get(load(FLASK, "@app.get('/')\ndef index(): return model", ending)).value() == "loaded"
+def test_a_version_of_the_last_release_still_runs_a_part_of_its_main_block(load, ending):
+    assert get(load(FLASK, "@app.get('/')\ndef index(): return model", ending, is_stored=True)).value() == "loaded"
 
 
 @pytest.mark.filterwarnings("ignore:The `root_path`")
 @pytest.mark.parametrize("start", [FLASK, FASTAPI, FASTAPI.replace("FastAPI()", "FastAPI(root_path='/api')")])
-def test_routes_are_found_below_a_root_path(load, start):
-    host, sent = load(start, "@app.get('/a b')\ndef index(): return 'x'").inner.web, []
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_routes_are_found_below_a_root_path(load, start, is_stored):
+    host, sent = load(start, "@app.get('/a b')\ndef index(): return 'x'", is_stored=is_stored).inner.web, []
 
     async def ask():
         events = asyncio.Queue()

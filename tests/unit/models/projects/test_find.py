@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.serving.plans import explain_failure
@@ -47,7 +48,8 @@ def contents(found: FoundModel) -> dict[str, bytes]:
 
 
 def launch(found: FoundModel) -> Launch:
-    return launch_in(contents(found)[ENTRY])
+    """Without the start, which test_starts.py covers."""
+    return replace(launch_in(contents(found)[ENTRY]), start=None)
 
 
 def sent(found: FoundModel) -> set[str]:
@@ -221,10 +223,8 @@ def test_files_are_counted_after_the_choice(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_what_the_app_will_lack_is_said() -> None:
-    docker = "ENV LIMIT=2 API_KEY=sesame PYTHONUNBUFFERED=1\nCMD python app.py"
-    found = find({"app.py": APP + "open('m.pkl')", "fit.py": "dump(m, 'm.pkl')", "Dockerfile": docker})
+    found = find({"app.py": APP + "open('m.pkl')", "fit.py": "dump(m, 'm.pkl')"})
     assert "run fit.py" in found.warnings[0]
-    assert found.warnings[1].endswith("--env LIMIT=2 --secret API_KEY")
     assert "--route /predict" in " ".join(found.notes)
 
 

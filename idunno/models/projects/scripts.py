@@ -1,0 +1,98 @@
+"""Where running a module leads: to the modules that it names in strings, and to a server."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from idunno.models.projects.folder import TESTS, Folder, joined, parents
+from idunno.models.starts.python_code import main_block, names_in, server_calls
+
+_IMPORTS_BY_NAME: Final = re.compile(
+    r"(?i)django|INSTALLED_APPS|ROOT_URLCONF|MIDDLEWARE = |import_module|__import__|import_string|from_object|uvicorn"
+)
+_DOTTED: Final = re.compile(r"([A-Za-z_][\w.-]{0,200})(:[\w.]+)?")
+_HAS_RUN: Final = re.compile(r"(?m)^\s*(from|import) .*\b(\w*flask\w*|bottle|quart|connexion)\b")
+_MAKES_APP: Final = re.compile(r"(?i)flask|bottle|quart|app(lication)?$|socketio")
+
+
+def reached(folder: Folder, entry: str, values: Iterable[str] = ()) -> list[str]:
+    """The modules that `entry` may run. Django names its settings, apps and URLs in strings, and
+    so may `values`, which are those of environment variables."""
+    roots = [*parents(entry), *(joined(one, "src") for one in parents(entry))]
+    modules = folder.imported(entry)[0]
+    for name in modules:  # grows during the loop
+        words = list(values) if name == entry else []
+        if _IMPORTS_BY_NAME.search(folder.text(name)):
+            words += _strings(folder.tree(name))
+        has_apps = "INSTALLED_APPS" in folder.text(name)
+        for found in (one for word in words for one in modules_named(folder, roots, word, whole=has_apps)):
+            if found not in modules:
+                modules += [one for one in folder.imported(found)[0] if one not in modules]
+    return modules
+
+
+def modules_named(folder: Folder, roots: Iterable[str], word: str, *, whole: bool = False) -> Iterator[str]:
+    """The modules that a dotted name means. `whole`: a package stands for all of its modules, as
+    it does if the name goes on with a variable."""
+    if (dotted := _DOTTED.fullmatch(word)) is None:
+        return
+    path = dotted[1].replace(".", "/")
+    for root in roots:
+        owner = path.rpartition("/")[0] or path  # of a class or function
+        if module := folder.module(joined(root, path)) or folder.module(joined(root, owner)):
+            yield module
+        package = joined(root, path.partition("/apps/")[0])
+        if (whole or path.endswith("/")) and package in folder.folders:
+            inside = (name for name in folder.files if name.startswith(f"{package}/") and name.endswith(".py"))
+            yield from (name for name in inside if not TESTS.search(name))
+
+
+def run_calls(folder: Folder, script: str) -> list[tuple[str, ast.Call]]:
+    """The calls by which a script starts a server that idunno supports, each with its module."""
+    modules = folder.imported(script)[0]
+    app_names = _app_names(folder, modules)
+    definitions = [
+        (name, one)
+        for name in modules
+        for one in folder.tree(name).body
+        if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+    ]
+    code: list[tuple[str, ast.stmt]] = [(script, one) for one in folder.tree(script).body]
+    code = [one for one in code if one not in definitions]
+    for _, statement in code:  # grows by the functions and classes that it mentions
+        mentioned = names_in(statement)
+        code += [(name, one) for name, one in definitions if one.name in mentioned]
+        definitions = [(name, one) for name, one in definitions if one.name not in mentioned]
+    scopes = {name: ast.Module([one for its, one in code if its == name], []) for name in dict(code)}
+    return [
+        (name, call) for name, scope in scopes.items() for call in server_calls(folder.tree(name), scope, app_names)
+    ]
+
+
+def launchers(folder: Folder) -> list[str]:
+    """The scripts whose `__main__` block starts a server."""
+    names = (name for name in folder.files if name.endswith(".py") and not TESTS.search(name))
+    likely = (name for name in names if re.search(r"\b(run|serve|serve_forever|run_simple)\(", folder.text(name)))
+    return [name for name in likely if main_block(folder.tree(name)) and run_calls(folder, name)]
+
+
+def _app_names(folder: Folder, modules: list[str]) -> set[str]:
+    """The names that may stand for an app with a `run` method, or for its factory."""
+    if not any(_HAS_RUN.search(folder.text(name)) for name in modules):
+        return set()
+    names = {"app", "application"}
+    for node in (one for name in modules for one in ast.walk(folder.tree(name))):
+        match node:
+            case ast.Assign([target, *_], ast.Call(function)) | ast.AnnAssign(target, _, ast.Call(function)):
+                if _MAKES_APP.search(ast.unparse(function)):
+                    names |= names_in(target) - {"self"}
+            case ast.FunctionDef(name) if _MAKES_APP.search(name):
+                names.add(name)
+    return names
+
+
+def _strings(tree: ast.Module) -> list[str]:
+    return [one.value for one in ast.walk(tree) if isinstance(one, ast.Constant) and isinstance(one.value, str)]

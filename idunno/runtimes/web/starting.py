@@ -1,0 +1,66 @@
+"""Starts an app as its own command does: by an import, or as a script."""
+
+from __future__ import annotations
+
+import threading
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+from idunno.base.errors import ModelFailed
+from idunno.models import model_toml
+from idunno.models.kinds.launch import Launch, Start
+from idunno.runner.web import main_thread
+from idunno.runtimes.web import importing, prefixes
+from idunno.runtimes.web.after_import import patch_modules
+from idunno.runtimes.web.compat import start_stored
+from idunno.runtimes.web.host import Host
+from idunno.runtimes.web.run_calls import RunCalls
+from idunno.runtimes.web.serving import Serving, new_loop
+
+THREAD_CHECK_S: Final = 0.05
+_HOW_TO_START: Final = (
+    " before it starts a server: write its command into a Procfile, as in `web: python app.py --serve` or "
+    "`web: gunicorn app:app`"
+)
+
+
+def start_app(folder: Path, launch: Launch) -> Host:
+    """Raises ModelFailed, and whatever the app's code raises."""
+    if launch.start is None:
+        return start_stored(folder, launch)
+    serving = Serving(folder, model_toml.of_folder(folder).threads)
+    prefixes.install()
+    work = _run_script if launch.start.script else _import
+    main_thread.start(partial(serving.run, partial(work, folder, launch, launch.start, serving)))
+    return serving.started.result()
+
+
+def _import(folder: Path, launch: Launch, start: Start, serving: Serving) -> None:
+    loop = new_loop()
+    importing.prepare(folder, launch)
+    module = importing.import_module(folder, launch)
+    serving.here(importing.app_in(module, launch), start.threads, loop)
+
+
+def _run_script(folder: Path, launch: Launch, start: Start, serving: Serving) -> None:
+    script = ModuleType("__main__")
+
+    def choose(app: Any) -> Any:
+        return importing.app_in(script, launch) if start.serves_named else app
+
+    importing.prepare(folder, launch)
+    patch_modules(RunCalls(serving, choose).patches())
+    try:
+        importing.run_as_main(script, folder, start)
+    except SystemExit as error:
+        if error.code and not serving.has_app.is_set():
+            raise ModelFailed(f"{start.script} exits with {error.code!r}{_HOW_TO_START}") from None
+    if start.serves_named and not serving.has_app.is_set():
+        serving.here(choose(None), start.threads)
+    # As under Python, it goes on while it has threads. The load's timeout ends this wait.
+    while not serving.has_app.is_set():
+        if not any(not one.daemon and one is not threading.main_thread() for one in threading.enumerate()):
+            raise ModelFailed(f"{start.script} ends{_HOW_TO_START}")
+        serving.has_app.wait(THREAD_CHECK_S)
