@@ -1,0 +1,151 @@
+"""An app answers as under its own command, or `deploy` names the difference."""
+
+import os
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pandas as pd
+import pytest
+import requests
+
+import idunno
+from tests.cluster.harness import Cluster, free_ports, until
+from tests.cluster.web.matrix.apps import APPS, FASTAPI, FLASK, QUEUED, RUN, main, script
+from tests.cluster.web.test_same_responses import is_listening
+
+pytestmark = pytest.mark.cluster
+
+CLIENTS, ROWS = 8, 48
+IN_DEFAULT_RUN = ("weights-in-main", "one-thread", "guards")
+PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+DECLARATIONS = {
+    "Procfile": "web: {}\n",
+    "start.sh": "#!/bin/sh\nset -e\n{}\n",
+    "Dockerfile": f"FROM python:{PYTHON}-slim\nWORKDIR /app\nCOPY . .\nRUN pip install -r requirements.txt\nCMD {{}}\n",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1) as cluster, idunno.connect(str(cluster.directory)) as client:
+        cluster.client, cluster.web = client, f"http://{cluster.json('members')[0]['http']}/web"
+        yield cluster
+
+
+def write(app, folder):
+    declared = {app.declared_in: DECLARATIONS[app.declared_in].format(app.command)} if app.declared_in else {}
+    for name, text in {"requirements.txt": "", **app.files, **declared}.items():  # it has the node's packages
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+    return folder
+
+
+@contextmanager
+def own_server(app, folder):
+    port = free_ports(1)
+    env = {"PORT": str(port), "HOME": str(folder), "PATH": f"{os.path.dirname(sys.executable)}:{os.defpath}"}
+    with subprocess.Popen(["sh", "-c", app.command], cwd=folder, env=env, start_new_session=True) as server:
+        try:
+            yield port
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+
+
+def responses(base, paths):
+    """Links to the app itself are compared without its address."""
+
+    def post(x):
+        return requests.post(f"{base}/predict", json={"x": x}, timeout=60).json()["y"]
+
+    def get(path):
+        response = requests.get(base + path, timeout=60)
+        return path, response.status_code, response.text.replace(base, "")
+
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        return list(clients.map(post, range(ROWS))), list(clients.map(get, paths))
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.smoke if name in IN_DEFAULT_RUN else ()) for name in APPS]
+)
+def test_it_answers_as_under_its_own_command_or_the_difference_is_named(cluster, tmp_path, name):
+    app, said, table = APPS[name], [], tmp_path / "rows.csv"
+    with own_server(app, write(app, tmp_path / "own")) as port:
+        cluster.client.deploy(name, write(app, tmp_path / "sent"), route="/predict", told=said.append, **app.options)
+        until(lambda: is_listening(port), "the app's own server")
+        own = responses(f"http://127.0.0.1:{port}", app.paths)
+    online = responses(f"{cluster.web}/{name}", app.paths)
+    pd.DataFrame({"x": range(ROWS)}).to_csv(table, index=False)
+    cluster.command("infer", name, str(table), "--output", str(tmp_path / "scores.csv"))
+    in_job = pd.read_csv(tmp_path / "scores.csv")["y"].tolist()
+
+    warnings = [line for line in said if line.startswith("warning:")]
+    if app.differs:
+        assert online != own  # else the cell shows nothing
+        assert [app.differs in line for line in warnings] == [True]
+        assert app.differs in cluster.command("models", name)
+    else:
+        assert (online, in_job, warnings) == (own, own[0], [])
+    cluster.client.undeploy(name)
+
+
+def test_another_python_is_named_and_so_is_a_version_that_answered_nothing(cluster, tmp_path):
+    said, declared = [], {".python-version": "3.7.4\n"}
+    cluster.client.deploy("old", write(script(FLASK, main(RUN), files=declared), tmp_path), told=said.append)
+    assert ["3.7" in line and PYTHON in line for line in said if line.startswith("warning:")] == [True]
+    assert any("not tried" in line for line in said)
+    assert "3.7" in cluster.command("models", "old")
+    with pytest.raises(idunno.ModelFailed, match=rf"Mapping.*3\.7.*{PYTHON}"):
+        cluster.client.deploy("old", write(script(FLASK, "from collections import Mapping"), tmp_path))
+
+
+@pytest.mark.parametrize("block", [f"raise SystemExit(2)\n{RUN}", f"if PORT < 0: {RUN}"])
+def test_a_script_that_ends_without_a_server_fails_its_deploy(cluster, tmp_path, block):
+    with pytest.raises(idunno.ModelFailed, match=r"app\.py.*Procfile"):
+        cluster.client.deploy("ends", write(script(FLASK, main(block)), tmp_path))
+
+
+def test_a_named_app_gets_the_block_that_it_needs(cluster, tmp_path):
+    app = script(FLASK, "def score(x): return net[0] * x", main("net = [1]", "net[0] = 3"), declared_in="")
+    cluster.client.deploy("needs", write(app, tmp_path), web="app:app")
+    assert responses(f"{cluster.web}/needs", ())[0][2] == 6
+
+
+def test_a_handler_that_hangs_in_the_only_thread_has_its_process_replaced(cluster, tmp_path):
+    hangs = "@app.get('/<int:seconds>')\ndef wait(seconds): return str(time.sleep(seconds))"
+    app = script(FLASK, hangs, command="gunicorn app:app", files={"model.toml": "timeout = 1"})
+    cluster.client.deploy("hangs", write(app, tmp_path))
+    assert requests.get(f"{cluster.web}/hangs/1000", timeout=60).status_code == 504
+    until(lambda: requests.get(f"{cluster.web}/hangs/0", timeout=60).ok, "a new process")
+
+
+def test_a_drain_waits_for_threads_at_work_but_not_for_permanent_ones(cluster, tmp_path):
+    jobs = """
+        import concurrent.futures
+        pool = concurrent.futures.ThreadPoolExecutor(1)
+        class Slow:
+            def put(self, seconds):
+                time.sleep(seconds)
+                print("finished", seconds)
+        def poll():
+            while True: time.sleep(1)
+        threading.Thread(target=poll).start()
+        threading.Thread(target=work, daemon=True).start()
+        @app.post("/jobs")
+        def submit():
+            pool.submit(Slow().put, 8)
+            threading.Thread(target=Slow().put, args=[9]).start()
+            tasks.put((9, Slow()))
+    """
+    app = script(FASTAPI, QUEUED, jobs, command="uvicorn app:app")
+    cluster.client.deploy("drains", write(app, tmp_path))
+    assert requests.post(f"{cluster.web}/drains/jobs", timeout=60).ok
+    cluster.command("restart", "drains", timeout_s=20)
+
+    def finished():
+        return [line.text for line in cluster.client.model_logs("drains").lines if line.text.startswith("finished")]
+
+    until(lambda: len(finished()) == 3, "all three jobs")
