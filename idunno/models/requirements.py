@@ -9,7 +9,7 @@ from __future__ import annotations
 import codecs
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
@@ -63,6 +63,11 @@ def read_preferences(content: bytes) -> list[list[str]]:
         for number, line in enumerate(_text(content).splitlines(), 1)
         if line.startswith(PREFER)
     ]
+
+
+def directives(content: bytes, prefix: str) -> Iterator[str]:
+    """The rest of each line that begins with `prefix`. Raises InvalidArgument."""
+    return (line.removeprefix(prefix) for line in _text(content).splitlines() if line.startswith(prefix))
 
 
 def read_mode(content: bytes) -> str:

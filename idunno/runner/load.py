@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
@@ -88,6 +89,8 @@ def _load(
     if in_place:
         hooks.install()
     with _running_code(path) if model_kind.runs_code else nullcontext():
+        if model_kind.runs_code and not (launch := launch_of(path)).app:  # an app orders its own path
+            sys.path += [str(path / one) for one in launch.path]
         if model_kind.runs_code and relaxed.mode(path):
             old_pickles.enable()
         loaded: Model | Predictor = import_object(model_kind.load)(setup)

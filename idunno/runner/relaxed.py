@@ -7,6 +7,7 @@ from pathlib import Path
 
 from idunno.base.text import some_of
 from idunno.models import requirements
+from idunno.models.kinds.install_options import read_options
 from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import BUILD, CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
 
@@ -17,6 +18,8 @@ def mode(folder: Path) -> str:
 
 def changes(folder: Path) -> Iterator[str]:
     """Warnings that name each requirement that is not installed as it is written."""
+    if mismatch := _lock_mismatch(folder):
+        yield f"{mismatch}: dependencies that it lacks are added, and compiled wheels need not have its hashes"
     unmet = _unmet(folder)
     if moved := [f"{wanted} to {installed}" for wanted, installed in unmet.items() if installed]:
         yield f"--relax has changed {', '.join(moved)}"
@@ -32,9 +35,18 @@ def hints(folder: Path, error: str) -> Iterator[str]:
     if is_clash and mode(folder) == FIT:
         yield "if its pins do not work together, deploy it with --relax"
     is_missing = "ModuleNotFoundError" in error
+    if mismatch := _lock_mismatch(folder):
+        yield mismatch
+    elif is_missing and mode(folder) == FIT and (lock := read_options(_content(folder)).lock):
+        yield f"{lock.name} is installed as it is: --group and --extra select more, and --relax adds dependencies that it lacks"
     if unmet := [wanted for wanted, installed in _unmet(folder).items() if is_missing != bool(installed)]:
         how = "left out" if is_missing else "changed"
         yield f"--relax has {how} {some_of(unmet)}, which {BUILD} may build"
+
+
+def _lock_mismatch(folder: Path) -> str:
+    lock = read_options(_content(folder)).lock
+    return lock.mismatch() if lock else ""
 
 
 def _content(folder: Path) -> bytes:

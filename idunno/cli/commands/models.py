@@ -24,6 +24,18 @@ if TYPE_CHECKING:
     from idunno.scheduler.api.applications import ModelSettings
     from idunno.scheduler.api.calls import Explanation, ModelInfo, Turns, WorkerRow
 
+_ERRORS_OF_THE_MODEL: Final = (
+    "NotFittedError",
+    "AttributeError",
+    "NameError",
+    "ImportError",
+    "ModuleNotFoundError",
+    "FileNotFoundError",
+    "PermissionError",
+    "NotImplementedError",
+    "TypeError",
+)
+"""An unknown category raises none of these. A pickle of another release often does."""
 SLOW_S: Final = 10.0
 """After this long, a deploy reports each worker's failure as soon as it happens."""
 NAMES_SHOWN: Final = 8
@@ -262,7 +274,9 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
         return ""
     why = signature.batching.explanation.partition(": ")[2]
     reason = batch_rejection_in(why)
-    if reason and not signature.samples and all(spec.type.startswith("float") for spec in signature.inputs):
+    if any(error in reason for error in _ERRORS_OF_THE_MODEL):
+        what = f"it fails with an error that is seldom due to the input, so it may fail on every row ({reason})"
+    elif reason and not signature.samples and all(spec.type.startswith("float") for spec in signature.inputs):
         what = f"it takes only numbers, but rejects synthetic ones, so it may fail on every row ({reason})"
     elif reason:
         what = f"it rejects synthetic inputs, as is usual for a model of categories or ids ({reason})"

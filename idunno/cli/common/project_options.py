@@ -8,7 +8,7 @@ import click
 
 from idunno.cli.common.options import LOCAL, repeated, settings, together
 
-FILE_ARGUMENTS: Final = ("web", "route", "requirements", "relax", "env", "env_file")
+FILE_ARGUMENTS: Final = ("web", "route", "requirements", "groups", "extras", "relax", "env", "env_file")
 """Those that change the version's files. `secrets` and `network` do not."""
 
 
@@ -45,6 +45,8 @@ project_options: Final = together(
         metavar="FILE",
         help="Take the packages from this requirements, lock or project file.",
     ),
+    repeated("--group", "groups", metavar="NAME", help="Also install this dependency group. May be repeated."),
+    repeated("--extra", "extras", metavar="NAME", help="Also install this extra of the project. May be repeated."),
     click.option("--relax", is_flag=True, help="Replace pins that have no wheel by the nearest releases that do."),
     repeated(
         "--env",

@@ -68,6 +68,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
     web: str = ""
     route: str = ""
     requirements: str = ""
+    groups: list[str] = []
+    extras: list[str] = []
     relax: bool = False
     env: dict[str, str] = {}
     env_file: str = ""
@@ -79,7 +81,9 @@ class ModelEntry(msgspec.Struct, frozen=True):
         requirements, env_file = (
             folder / Path(name).expanduser() if name else None for name in (self.requirements, self.env_file)
         )
-        return ProjectOptions(self.web, self.route, requirements, self.relax, self.env, env_file)
+        return ProjectOptions(
+            self.web, self.route, requirements, self.relax, self.env, env_file, tuple(self.groups), tuple(self.extras)
+        )
 
     @property
     def access(self) -> Access:

@@ -57,7 +57,7 @@ from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.projects.options import ProjectOptions, as_names
 from idunno.scheduler.api.applications import (
     CONFIGURE,
     PROMOTE,
@@ -127,6 +127,8 @@ class Models(Base):
         web: str = "",
         route: str = "",
         requirements: str | os.PathLike[str] | None = None,
+        groups: Sequence[str] = (),
+        extras: Sequence[str] = (),
         relax: bool = False,
         env: Mapping[str, str] | None = None,
         env_file: str | os.PathLike[str] | None = None,
@@ -146,7 +148,8 @@ class Models(Base):
 
         A project's folder is deployed as it is (`idunno docs your-project`). `web` names its
         FastAPI or Flask app as "MODULE:NAME", and `route` a POST route without side effects, which
-        then takes rows. `requirements` is the file that lists its packages; with `relax`, pins
+        then takes rows. `requirements` is the file that lists its packages, and `groups` and
+        `extras` select dependency groups and extras in it. With `relax`, pins
         without a wheel give way to the nearest releases. Its code gets the variables in `env`,
         which every user can read, and as secrets those in `env_file` and those that `secrets`
         names. It may connect to the TCP ports in `network`: see `idunno docs your-project`.
@@ -220,6 +223,8 @@ class Models(Base):
             relax,
             env or {},
             Path(env_file) if env_file else None,
+            as_names(groups),
+            as_names(extras),
         )
         if network and shadow and not route:
             raise InvalidArgument(
@@ -333,7 +338,7 @@ class Models(Base):
             raise
         if text := needs.notice(info, given, stated):
             (told or log.info)(text)
-        async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
+        async with reporting_setup(self.session, model, info.version, deadline, told or log.info, report, found.notes):
             deployed = self._deployed(info, deadline, progress)
             gate = Gate(self, model, info.version, deadline)
             try:
@@ -469,7 +474,7 @@ class Models(Base):
         owner = await owner_of(self, model)
         await warn_of_changed_files(self, model, log.warning)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
-        async with reporting_setup(self.session, model, info.version, deadline, log.info):
+        async with reporting_setup(self.session, model, info.version, deadline, log.info, log.warning, ()):
             info = await self._deployed(info, deadline, None)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner))

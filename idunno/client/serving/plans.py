@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -23,7 +23,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import START_SINCE, launch_in
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.projects.options import ProjectOptions, as_names
 from idunno.models.signature import Signature, takes_raw
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
@@ -53,6 +53,8 @@ def plan_deploy(
     web: str = "",
     route: str = "",
     requirements: str | os.PathLike[str] | None = None,
+    groups: Sequence[str] = (),
+    extras: Sequence[str] = (),
     relax: bool = False,
     env: Mapping[str, str] | None = None,
     env_file: str | os.PathLike[str] | None = None,
@@ -71,7 +73,9 @@ def plan_deploy(
     if ":" in str(local := example_or_path(path)) and not local.exists():
         raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
     listed, secret = (Path(one) if one else None for one in (requirements, env_file))
-    project = ProjectOptions(web, route, listed, relax, env or {}, secret, model=model)
+    project = ProjectOptions(
+        web, route, listed, relax, env or {}, secret, as_names(groups), as_names(extras), model=model
+    )
     found = find_project(local, api, Choices.of(task, quantize, options or {}), project)
     files = {file.name: file.size for file in found.files}
     notes, warnings = list(found.notes), [*found.other_pythons, *found.warnings]

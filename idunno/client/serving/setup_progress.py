@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
 from idunno.base.errors import IdunnoError
@@ -16,18 +16,28 @@ POLL_S: Final = 0.5
 
 @contextlib.asynccontextmanager
 async def reporting_setup(
-    session: Session, model: str, version: int, deadline: Deadline, report: Callable[[str], None]
+    session: Session,
+    model: str,
+    version: int,
+    deadline: Deadline,
+    report: Callable[[str], None],
+    warn: Callable[[str], None],
+    known: Iterable[str],
 ) -> AsyncIterator[None]:
     """Report each new step once, whichever worker takes it first. Time in which workers install
-    does not count against a default deadline."""
+    does not count against a default deadline. `warn` gets the notices that are not `known`."""
 
     async def follow() -> None:
-        told: set[str] = set()
+        told = set(known)
         while True:
             await asyncio.sleep(POLL_S)
             with contextlib.suppress(IdunnoError):  # the deploy's own calls report errors
-                steps = (await session.call(SETUP, AskSetup(model, version), timeout_s=REQUEST_S)).steps
-                for node, step in steps.items():
+                setup = await session.call(SETUP, AskSetup(model, version), timeout_s=REQUEST_S)
+                for notice in setup.notices:
+                    if notice not in told:
+                        told.add(notice)
+                        warn(notice)
+                for node, step in setup.steps.items():
                     deadline.renew_default()
                     if step not in told:
                         told.add(step)

@@ -41,8 +41,9 @@ def name_of(requirement: str) -> str:
 def lines_of(content: bytes) -> list[str]:
     """The lines of a requirements.txt, without comments."""
     text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
-    lines = (re.sub(r"(^|\s)#.*", "", line).strip() for line in re.sub(r"\\\r?\n", " ", text).splitlines())
-    return list(filter(None, lines))
+    # Comments go first: a backslash at the end of one continues nothing.
+    bare = "".join(re.sub(r"(^|\s)#.*", "", line).rstrip() + "\n" for line in text.splitlines())
+    return list(filter(None, map(str.strip, bare.replace("\\\n", " ").splitlines())))
 
 
 def lines_in(file: Path) -> list[str]:

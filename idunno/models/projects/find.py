@@ -230,6 +230,7 @@ def _finished(
         packages = packages_of(root, entry["entry"], files, options, is_discovered=is_discovered)
         files, notes = packages.files, [*notes, *packages.notes]
         found = replace(found, machine_version=max(found.machine_version, packages.machine_version))
+        private |= dict.fromkeys(packages.withheld, sending.CREDENTIALS)
         more = (one for one in packages.path if one != launch.directory)
         launch = msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *more])))
     launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})

@@ -1,108 +1,253 @@
-# Reads lock files, without their development groups.
+# Reads lock files.
 #
-# Rule 1: markers are passed on, never evaluated: the workers' platform is not known here.
-# Rule 2: a package of a private index keeps its hashes, so no namesake can take its place. Others
-#         lose theirs, which would refuse a wheel that was published or built after the lock.
+# Rule 1: only groups and extras are decided here. Other markers, and the Python that a lock is for,
+#         are passed on: the workers' platform is not known here.
 from __future__ import annotations
 
 import json
+import posixpath
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
+from urllib.parse import unquote, urljoin
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.kinds.indexes import private
+from idunno.models.kinds.install_options import Lock
 from idunno.models.kinds.releases import numbers_of
 from idunno.models.kinds.requirements import name_of
 from idunno.models.projects.package_lists import (
-    Listed,
+    INDEX,
+    by_name,
     extras_of,
     from_table,
-    private,
+    links_at,
+    pipenv_groups,
+    poetry_tables,
     pyproject,
+    python_specifiers,
     source_of,
     tables_of,
     toml_in,
 )
+from idunno.models.projects.selection import FALSE, MAIN, Listed, PackageList, Selection
 
 Edge: TypeAlias = tuple[int, Sequence[str], Sequence[str]]
 """A dependency: the position of a package in its file, its extras, and markers."""
 EDGES_MAX: Final = 100_000
 """Markers can multiply the paths to a package. A lock of 500 packages has a few thousand."""
-_TRUTH: Final = {True: 'python_version >= "3"', False: 'python_version < "3"'}
+_ALGORITHMS: Final = ("sha1:", "sha224:", "sha256:", "sha384:", "sha512:")
+_OTHER_SYSTEM: Final = re.compile(r"-(win|macosx|ios|android)[^-]*\.whl$")
 
 
-def uv_lock(file: Path, app: Path) -> Iterator[Listed]:
+def uv_lock(file: Path, app: Path) -> PackageList:
     """`app`: the folder of the code, which selects the member of a workspace."""
-    packages = toml_in(file).get("package", [])
+    content = toml_in(file)
+    _check_format(file, content.get("version", 1), newest=1)
+    packages = content.get("package", [])
     sources = [source_of(one["source"], file) for one in packages]
+    members = {one.resolve(): at for at, one in enumerate(sources) if isinstance(one, Path)}
+    own = [one for one in (app.resolve(), *app.resolve().parents, file.parent.resolve()) if one in members]
+    roots = [members[one] for one in own[:1] or members]
+    names = [packages[at]["name"] for at in roots]
+    project = _project_in(own[0] if own and own[0].is_relative_to(file.parent.resolve()) else file.parent)
+    conflicts = [
+        [
+            f"--{key} {one[key]}"
+            for one in conflict
+            for key in ("extra", "group")
+            if key in one and one["package"] in names
+        ]
+        for conflict in content.get("conflicts", ())
+    ]
+    recorded = [name for at in roots for name in packages[at].get("default-groups", ())]  # by recent releases
+    return PackageList(
+        partial(_uv_packages, packages, roots, file),
+        sorted({name for at in roots for name in _uv_names(packages[at], "dev-dependencies", "requires-dev")}),
+        sorted({name for at in roots for name in _uv_names(packages[at], "optional-dependencies", "provides-extras")}),
+        project.default_groups if project else recorded,
+        conflicts,
+        Lock(file.name, _required_python(content), tuple(map(str, content.get("supported-markers", ())))),
+    )
+
+
+def _uv_names(package: Any, table: str, metadata: str) -> list[str]:
+    """Empty groups and extras are only in the metadata."""
+    return [*package.get(table, ()), *package.get("metadata", {}).get(metadata, ())]
+
+
+def _uv_packages(packages: Sequence[Any], roots: Sequence[int], file: Path, selection: Selection) -> Iterator[Listed]:
+    positions: dict[str, list[int]] = {}
+    for at, one in enumerate(packages):
+        positions.setdefault(one["name"], []).append(at)
+    active = Selection(extras=tuple(name for at in roots for name in _uv_conflict_names(packages[at], selection)))
+
+    def edge(needed: Any) -> Edge:
+        keys = needed.keys() & {"version", "source"}
+        found = [at for at in positions[needed["name"]] if all(packages[at].get(key) == needed[key] for key in keys)]
+        return found[0], needed.get("extra", ()), [active.decide(needed.get("marker", ""))]
 
     def edges(at: int, extra: str) -> Iterator[Edge]:
         optional = packages[at].get("optional-dependencies", {})
-        for needed in optional.get(extra, ()) if extra else packages[at].get("dependencies", ()):
-            keys = needed.keys() & {"name", "version", "source"}
-            found = [all(one.get(key) == needed[key] for key in keys) for one in packages].index(True)
-            yield found, needed.get("extra", ()), [needed.get("marker", "")]
+        return map(edge, optional.get(extra, ()) if extra else packages[at].get("dependencies", ()))
 
-    members = {one.resolve(): at for at, one in enumerate(sources) if isinstance(one, Path)}
-    own = [members[one] for one in (app.resolve(), *app.resolve().parents, file.parent.resolve()) if one in members]
-    for at, markers in _reached([(at, (), ()) for at in own[:1] or members.values()], edges):
-        wheels = packages[at].get("wheels", ()) if "registry" in packages[at]["source"] else ()
-        yield _locked(packages[at], markers, sources[at], [one.get("hash") for one in wheels])
+    first: list[Edge] = [(at, selection.extras, ()) for at in roots]
+    for at in roots:
+        for group in selection.groups:
+            first += map(edge, packages[at].get("dev-dependencies", {}).get(group, ()))
+    for at, markers in _reached(first, edges):
+        one = packages[at]
+        if registry := one["source"].get("registry"):
+            yield links_at(registry, file)
+        files = [(_file_name(wheel), wheel.get("hash", "")) for wheel in one.get("wheels", ())]
+        locked = _locked(one, markers, source_of(one["source"], file), files)
+        yield replace(locked, is_virtual="virtual" in one["source"])
 
 
-def pylock(file: Path) -> Iterator[Listed]:
+def _uv_conflict_names(package: Any, selection: Selection) -> Iterator[str]:
+    """How uv's markers call what is selected of a package."""
+    name = f"{len(package['name'])}-{package['name']}"
+    yield f"project-{name}"
+    yield from (f"extra-{name}-{extra}" for extra in selection.extras)
+    yield from (f"group-{name}-{group}" for group in selection.groups)
+
+
+def pylock(file: Path) -> PackageList:
     content = toml_in(file)
-    groups = set(content.get("default-groups", ())) - {"dev"}
-    for one in content["packages"]:
-        marker = re.sub(  # pip knows neither of these variables in a requirement
-            r"""["']([^"']*)["'] +(not +)?in +(extras|dependency_groups)""",
-            lambda test: _TRUTH[(test[3] != "extras" and test[1] in groups) != bool(test[2])],
-            one.get("marker", ""),
-        )
-        wheels, direct = one.get("wheels", []), one.get("vcs") or one.get("directory") or one.get("archive")
-        index = one.get("index") or [*wheels, one.get("sdist", {})][0].get("url", "a local file")
-        source = source_of(direct, file) if direct else private(index)
-        if marker != _TRUTH[False]:
-            yield _locked(one, [marker], source, [":".join(pair) for each in wheels for pair in each["hashes"].items()])
+    _check_format(file, content.get("lock-version", 1), newest=1)
+    defaults = list(map(name_of, content.get("default-groups", ())))
+    groups = list(map(name_of, content.get("dependency-groups", ())))
+    # A default group that users cannot name stands for the main dependencies.
+    main = [name for name in defaults if name == "default" or name not in (*groups, "dev")]
+
+    def read(selection: Selection) -> Iterator[Listed]:
+        selection = replace(selection, groups=(*selection.groups, *main))
+        for one in content["packages"]:
+            if (marker := selection.decide(one.get("marker", ""))) != FALSE:
+                yield from _pylock_package(one, marker, file)
+
+    lock = Lock(file.name, _required_python(content), tuple(map(str, content.get("environments", ()))), is_strict=True)
+    return PackageList(read, groups, list(map(name_of, content.get("extras", ()))), defaults, lock=lock)
 
 
-def pipfile_lock(file: Path) -> Iterator[Listed]:
+def _pylock_package(package: Any, marker: str, file: Path) -> Iterator[Listed]:
+    wheels = package.get("wheels", [])
+    if direct := package.get("vcs") or package.get("directory") or package.get("archive"):
+        source = source_of(direct, file)
+        wheels = [direct] if _file_name(direct).endswith(".whl") else []
+    else:
+        first = wheels[0] if wheels else package.get("sdist", {})
+        url = first.get("url", "")
+        folder = posixpath.dirname(first.get("path") or unquote(url)) or "."
+        index = package.get("index") or (urljoin(url, "/") if url.startswith("http") else folder)
+        source = private(index)
+        yield links_at(index, file)
+    files = [(_file_name(wheel), ":".join(pair)) for wheel in wheels for pair in wheel["hashes"].items()]
+    if wheels and not any(digest.startswith(_ALGORITHMS) for _, digest in files):
+        raise ValueError(f"{package['name']} has no SHA hash")
+    yield replace(_locked(package, [marker], source, files), python=str(package.get("requires-python", "")))
+
+
+def pipfile_lock(file: Path) -> PackageList:
     content = json.loads(file.read_bytes())
-    indexes = content["_meta"].get("sources", ())
+    indexes, groups = content["_meta"].get("sources", ()), pipenv_groups(content)
     unnamed = next(filter(None, (private(one["url"]) for one in indexes)), "")  # only direct packages name theirs
-    for name, table in content["default"].items():
-        one = from_table(name, table, file, indexes)
-        source = one.source or ("" if "index" in table else unnamed)
-        yield replace(one, source=source, hashes=table.get("hashes", ()) if source and "version" in table else ())
+
+    def read(selection: Selection) -> Iterator[Listed]:
+        yield from (Listed(INDEX, source=one["url"]) for one in indexes)
+        tables = {name: table for group in (*selection.groups, MAIN) for name, table in groups[group].items()}
+        for name, table in tables.items():
+            one = from_table(name, table | {"extras": ()}, file, indexes)  # their packages are locked too
+            source = one.source or ("" if "index" in table else unnamed)
+            has_hashes = "version" in table or str(source).endswith(".whl")
+            yield replace(one, source=source, hashes=table.get("hashes", ()) if has_hashes else ())
+
+    requires = content["_meta"].get("requires", {})
+    pythons = python_specifiers(requires.get("python_version") or requires.get("python_full_version", ""))
+    return PackageList(read, sorted(groups.keys() - {MAIN}), lock=Lock(file.name, pythons, has_setuptools=True))
 
 
-def poetry_lock(file: Path) -> Iterator[Listed]:
-    content = toml_in(file)
-    packages = content.get("package", [])
-    for at, markers in _poetry_main(packages, file):
-        one, origin = packages[at], packages[at].get("source", {})
-        is_indexed = origin.get("type", "legacy") == "legacy"
-        source = source_of({"registry" if is_indexed else origin["type"]: origin.get("url", "")}, file)
-        files = one.get("files") or content["metadata"].get("files", {}).get(one["name"], ())
-        yield _locked(one, markers, source, [each["hash"] for each in files if is_indexed])
+def poetry_lock(file: Path) -> PackageList:
+    content, project = toml_in(file), _project_in(file.parent)
+    packages, metadata = content.get("package", []), content.get("metadata", {})
+    _check_format(file, metadata.get("lock-version", 1), newest=2)
+
+    def read(selection: Selection) -> Iterator[Listed]:
+        if all("groups" in one for one in packages):
+            found = list(_poetry_by_groups(packages, selection))
+        elif project is not None:
+            found = list(_poetry_by_graph(packages, file, list(project.packages(selection))))
+        else:
+            raise InvalidArgument(
+                f"{file} does not say which packages are for development: put pyproject.toml beside it"
+            )
+        for one, markers in _one_build_each([(packages[at], markers) for at, markers in found], file, selection):
+            origin = one.get("source", {})
+            is_indexed = origin.get("type", "legacy") == "legacy"
+            if is_indexed:
+                yield Listed(INDEX, source=origin.get("url", ""))
+            source = source_of({"registry" if is_indexed else origin["type"]: origin.get("url", "")}, file)
+            files = one.get("files") or by_name(metadata.get("files", {})).get(name_of(one["name"]), ())
+            yield _locked(one, markers, source, [(each.get("file", ""), each["hash"]) for each in files])
+
+    groups = {name_of(name) for one in packages for name in one.get("groups", ())}
+    return PackageList(
+        read,
+        sorted(groups.union(project.groups if project else ()) - {MAIN}),
+        list(by_name(content.get("extras", {}))),
+        project.default_groups if project else (),
+        lock=Lock(file.name, python_specifiers(metadata.get("python-versions", "")), has_setuptools=True),
+    )
 
 
-def _poetry_main(packages: Sequence[Any], file: Path) -> Iterator[tuple[int, Sequence[str]]]:
-    """The packages of the main group. Before Poetry 2, only the graph tells their markers."""
-    if all("groups" in one for one in packages):
-        for at, one in enumerate(packages):
-            marker = one.get("markers", "")
-            if "main" in one["groups"]:
-                yield at, [marker if isinstance(marker, str) else marker.get("main", "")]
-        return
+def _poetry_by_groups(packages: Sequence[Any], selection: Selection) -> Iterator[tuple[int, Sequence[str]]]:
+    for at, one in enumerate(packages):
+        markers = one.get("markers", "")
+        for group in one["groups"]:
+            if name_of(group) in (MAIN, *selection.groups):
+                marker = selection.decide(markers if isinstance(markers, str) else markers.get(group, ""))
+                if marker != FALSE:
+                    yield at, [marker]
+
+
+def _one_build_each(
+    found: Sequence[tuple[Any, Sequence[str]]], file: Path, selection: Selection
+) -> Iterator[tuple[Any, Sequence[str]]]:
+    """Poetry may lock the builds of several indexes under one marker. Then the index that
+    pyproject.toml names for the selection decides, or else the CPU build is taken."""
+    project = file.with_name("pyproject.toml")
+    groups = poetry_tables(toml_in(project) if project.is_file() else {})
+
+    def rank(package: Any) -> tuple[bool, bool, bool]:
+        values = (
+            by_name(groups.get(group, {})).get(name_of(package["name"]), []) for group in (MAIN, *selection.groups)
+        )
+        tables = [
+            one for value in values for one in tables_of(value) if selection.decide(one.get("markers", "")) != FALSE
+        ]
+        index = package.get("source", {}).get("reference", "pypi").lower()
+        is_named = any(table.get("source", "pypi").lower() == index for table in tables)
+        return is_named, package["version"].endswith("+cpu"), "+" not in package["version"]
+
+    rivals: dict[tuple[str, ...], list[Any]] = {}
+    for package, markers in found:
+        rivals.setdefault((package["name"], *markers), []).append(package)
+    for (_, *markers), builds in rivals.items():
+        best = max(map(rank, builds))
+        yield from ((package, markers) for package in builds if rank(package) == best)
+
+
+def _poetry_by_graph(
+    packages: Sequence[Any], file: Path, direct: Sequence[Listed]
+) -> Iterator[tuple[int, Sequence[str]]]:
+    """Before Poetry 2, only the graph tells the groups and markers."""
     names = [name_of(one["name"]) for one in packages]
 
     def to(needed: Listed, extra: str = "") -> list[Edge]:
-        markers = [
-            re.sub(r'extra == "(.*?)"', lambda test: _TRUTH[name_of(test[1]) == extra], one) for one in needed.markers
-        ]
+        markers = [Selection(extras=(extra,)).decide(one) for one in needed.markers]
         found = [at for at, name in enumerate(names) if name == name_of(needed.requirement)]
         return [(at, extras_of(needed.requirement), markers) for at in found]
 
@@ -114,9 +259,6 @@ def _poetry_main(packages: Sequence[Any], file: Path) -> Iterator[tuple[int, Seq
                 if not table.get("optional") or name_of(name) in chosen:
                     yield from to(from_table(name, table, file), extra)
 
-    if not (project := file.with_name("pyproject.toml")).is_file():
-        raise InvalidArgument(f"{file} does not say which packages are for development: put {project.name} beside it")
-    direct = list(pyproject(project, is_locked=True))
     for at, markers in _reached([edge for one in direct for edge in to(one)], edges):
         forks = [one for name, one in zip(names, packages, strict=True) if name == names[at]]
         yield at, [*markers, *(_fork_markers(packages[at], forks, direct) if forks[1:] else ())]
@@ -131,6 +273,13 @@ def _fork_markers(package: Any, forks: Sequence[Any], direct: Sequence[Listed]) 
     fitting = [one for one in own if package["version"] in Requirement(one.requirement).specifier]
     if own[1:] and len(fitting) == 1:
         return fitting[0].markers
+    is_decided = any(not one.markers for one in own)
+    if is_decided and not fitting:  # it is for another group or extra
+        return [FALSE]
+    if is_decided:
+        forks = [one for one in forks if any(one["version"] in Requirement(its.requirement).specifier for its in own)]
+    release = package["version"].partition("+")[0]
+    forks = [one for one in forks if one is package or one["version"].partition("+")[0] != release]
     return [
         f'python_full_version {">=" if one is package else "<"} "{oldest}"'
         for one in forks
@@ -146,7 +295,9 @@ def _reached(first: Iterable[Edge], edges: Callable[[int, str], Iterable[Edge]])
     for at, extras, markers in pending:  # grows during the loop
         if len(pending) > EDGES_MAX:
             raise ValueError("its markers have too many combinations")
-        path = set(markers) - {"", _TRUTH[True]}
+        if FALSE in markers:
+            continue
+        path = set(markers) - {""}
         for extra in ("", *extras):
             known = found.setdefault((at, extra), [])
             if not any(other <= path for other in known):
@@ -155,6 +306,31 @@ def _reached(first: Iterable[Edge], edges: Callable[[int, str], Iterable[Edge]])
     return ((at, sorted(path)) for at, extra in sorted(found) if not extra for path in found[at, extra])
 
 
-def _locked(package: Any, markers: Sequence[str], source: str | Path, hashes: Iterable[str | None]) -> Listed:
+def _locked(package: Any, markers: Sequence[str], source: str | Path, files: Sequence[tuple[str, str]]) -> Listed:
+    """`files`: names and hashes. Those that no worker can install would triple the stored file."""
     pin = package["name"] + (f"=={package['version']}" if "version" in package else "")
-    return Listed(pin, markers, [one for one in hashes if source and one and one.startswith("sha")], source)
+    wheels = [(name, digest) for name, digest in files if not name.endswith((".tar.gz", ".tar.bz2", ".zip"))]
+    wheels = [(name, digest) for name, digest in wheels if not _OTHER_SYSTEM.search(name)] or wheels
+    hashes = [digest for _, digest in wheels if digest.startswith(_ALGORITHMS)]
+    return Listed(pin, markers, hashes, source, [name for name, _ in wheels])
+
+
+def _file_name(table: Mapping[str, str]) -> str:
+    place = next((table[key] for key in ("name", "filename", "path", "url") if key in table), "")
+    return posixpath.basename(unquote(place))
+
+
+def _project_in(folder: Path) -> PackageList | None:
+    return pyproject(file) if (file := folder / "pyproject.toml").is_file() else None
+
+
+def _required_python(content: Mapping[str, Any]) -> tuple[str, ...]:
+    return (str(content["requires-python"]),) if "requires-python" in content else ()
+
+
+def _check_format(file: Path, version: object, *, newest: int) -> None:
+    if not 1 <= int(str(version).partition(".")[0]) <= newest:
+        raise InvalidArgument(
+            f"{file} has the format version {str(version)[:20]!r}, but idunno reads up to {newest}.x: export it as a "
+            "requirements.txt"
+        )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -14,6 +14,11 @@ from idunno.models.kinds.repositories import Choices
 
 OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
 """The rest of the user's command line, such as `--canary 10`, which a suggested command repeats."""
+
+
+def as_names(given: Sequence[str]) -> tuple[str, ...]:
+    """The groups or extras of a Python call, where a string is one name."""
+    return (given,) if isinstance(given, str) else tuple(given)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +34,9 @@ class ProjectOptions:
     env: Mapping[str, str] = field(default_factory=dict)
     env_file: Path | None = None
     """Its values are secrets, so the file is never uploaded."""
+    groups: tuple[str, ...] = ()
+    extras: tuple[str, ...] = ()
+    """These two select from the list of packages."""
     model: str = "NAME"
     """This and the following only serve the commands in messages."""
     path: str = ""
@@ -43,6 +51,8 @@ class ProjectOptions:
             "--env-file": self.env_file,
         }
         flags = [*named.items(), *(("--env", f"{name}={value}") for name, value in sorted(self.env.items()))]
+        flags += [("--group", name) for name in self.groups]
+        flags += [("--extra", name) for name in self.extras]
         return [*((flag, str(value)) for flag, value in flags if value), *[("--relax",)] * self.relax]
 
     def command(self) -> str:

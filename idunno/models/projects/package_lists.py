@@ -3,77 +3,96 @@
 from __future__ import annotations
 
 import ast
+import configparser
 import re
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
+from idunno.models.kinds.indexes import private
 from idunno.models.kinds.requirements import lines_of, name_of
 from idunno.models.projects.known_packages import NAMES
+from idunno.models.projects.selection import MAIN, Listed, PackageList, Selection
 from idunno.models.requirements import CONSTRAINT, NO_DEPS, split_hashes, wheel_of
 
 INCLUDES: Final = {"-r": "", "--requirement": "", "-c": CONSTRAINT, "--constraint": CONSTRAINT}
 """The options that include a file, each with the prefix that its lines get."""
-_PUBLIC: Final = ("pypi.org", "pypi.python.org", "files.pythonhosted.org", "download.pytorch.org")
+INDEX: Final = "--index-url"
+"""Stands for every way to name an index, or a folder of wheels."""
+PRE: Final = "--pre"
+NO_INDEX: Final = "--no-index"
 _CONDA_BUILD: Final = re.compile(r"file:.*_\d{10,13}/work\b(?:.*/\w+-(\d[\w.]*)-.*\.whl)?")
 """Where `pip freeze` says that a package of conda came from, with its version if that shows."""
-_INDEXES: Final = ("-i", "--index-url", "--extra-index-url", "-f", "--find-links")
+_INDEXES: Final = ("-i", INDEX, "--extra-index-url")
+_PIPFILE_SETTINGS: Final = ("source", "requires", "scripts", "pipenv")
 _WITHOUT_EFFECT: Final = ("--trusted-host", "--prefer-binary", "--only-binary", "--no-binary", "--require-hashes")
-
-
-@dataclass(frozen=True, slots=True)
-class Listed:
-    """A package in a list."""
-
-    requirement: str
-    """Its name, extras and versions, or one of INCLUDES. A path or URL may have no name."""
-    markers: Sequence[str] = ()
-    """All of them must hold."""
-    hashes: Sequence[str] = ()
-    source: str | Path = ""
-    """Its URL, path or private index; "": a public index."""
 
 
 def toml_in(file: Path) -> dict[str, Any]:
     return tomllib.loads(document_text(file.read_bytes()))
 
 
-def private(url: str) -> str:
-    """The URL, or "" if it belongs to a public index."""
-    return "" if urlsplit(url).hostname in _PUBLIC else url
+def by_name(table: Mapping[str, Any]) -> dict[str, Any]:
+    return {name_of(name): value for name, value in table.items()}
+
+
+def strings_in(value: str | Sequence[str]) -> list[str]:
+    """setuptools takes a list, or the lines of one string."""
+    return lines_of(value.encode()) if isinstance(value, str) else list(value)
 
 
 def extras_of(requirement: str) -> list[str]:
     return [name_of(one) for one in re.findall(r"[\w.-]+", requirement.partition("[")[2].partition("]")[0])]
 
 
-def requirements_txt(file: Path) -> Iterator[Listed]:
-    return pip_lines(lines_of(file.read_bytes()), file)
+def requirements_txt(file: Path) -> PackageList:
+    return PackageList(lambda _: pip_lines(lines_of(file.read_bytes()), file))
 
 
 def pip_lines(lines: Sequence[str], file: Path) -> Iterator[Listed]:
-    for line in lines:
+    for line in _one_option_each(lines):
         option, value = re.findall(r"^(--[\w-]+|-\w|)[\s=]*(.*)", line)[0]
         if option in INCLUDES:
             yield Listed(option, source=file.parent / value.strip("'\"").replace("\\", "/"))
         elif option in ("", "-e", "--editable", NO_DEPS):
             yield listed_in(value or option, file.parent)
         elif option in _INDEXES:
-            _check_index(file, "" if value.strip("./") == "wheels" else value)
+            yield Listed(INDEX, source=_first_word(value))
+        elif option in ("-f", "--find-links"):
+            yield links_at(_first_word(value), file)
+        elif option in (PRE, NO_INDEX):
+            yield Listed(option)
         elif option not in _WITHOUT_EFFECT:
             raise InvalidArgument(f"{file}: {option[:40]} is not supported, because workers use their own pip settings")
+
+
+def _one_option_each(lines: Sequence[str]) -> Iterator[str]:
+    for line in lines:
+        has_options = line.startswith("-") and not line.startswith(("-e", "--editable"))
+        yield from re.split(r"\s+(?=--?[a-z])", line) if has_options else [line]
+
+
+def _first_word(value: str) -> str:
+    return "".join(re.findall(r"""^(?:"(.*?)"|'(.*?)'|(\S*))""", value)[0])
+
+
+def links_at(place: str, file: Path) -> Listed:
+    """The entry for a page or folder of wheels."""
+    place = re.sub(r"^file:(//)?", "", place)
+    return Listed(INDEX, source=place if "://" in place else file.parent / place.replace("\\", "/"))
 
 
 def listed_in(line: str, folder: Path) -> Listed:
     """From a line as pip reads it."""
     bare, hashes = split_hashes(line)
     requirement, _, marker = map(str.strip, bare.partition(";"))
-    if len(bare) > 1000 or wheel_of(requirement) or not re.search(r"[@/\\]|^\.|\.whl$", requirement):
+    is_stored_form = wheel_of(requirement) and not (marker or hashes)
+    if len(bare) > 1000 or is_stored_form or not re.search(r"[@/\\]|^\.|\.whl$", requirement):
         return Listed(requirement, [marker], hashes)
     name, place, extras = re.findall(r"^(?:([\w.-]+(?:\[.*?\])?)\s*@\s*)?(.*?)(\[.*\])?$", requirement)[0]
     if name and (built := _CONDA_BUILD.match(place)):
@@ -81,55 +100,172 @@ def listed_in(line: str, folder: Path) -> Listed:
     named = re.search(r"#egg=([\w.-]+)", place) or re.search(r"([\w.-]+?)(-\d[^/]*\.(whl|gz)|\.git\b[^/]*)$", place)
     place = re.sub(r"^file:(//)?", "", place)
     source = place if "://" in place else folder / place.partition("#")[0].replace("\\", "/")
-    return Listed((name or (named[1] if named else "")) + extras, [marker], source=source)
+    return Listed(
+        (name or (named[1] if named else "")) + extras, [marker], hashes if place.endswith(".whl") else (), source
+    )
 
 
-def pyproject(file: Path, extras: Sequence[str] = (), *, is_locked: bool = False) -> Iterator[Listed]:
-    """`is_locked`: a lock file says which index each package comes from."""
+def pyproject(file: Path) -> PackageList:
     content = toml_in(file)
-    project, tools = content.get("project", {}), content.get("tool", {})
-    poetry, uv = tools.get("poetry", {}), tools.get("uv", {})
-    indexes = [*poetry.get("source", ()), *uv.get("index", ()), *tools.get("pdm", {}).get("source", ())]
-    indexes += [{"url": url} for url in (uv.get("index-url", ""), *uv.get("extra-index-url", ()))]
-    for index in () if is_locked else indexes:
-        if not index.get("explicit") and index.get("priority") != "explicit":
-            _check_index(file, index.get("url", ""))
-    tables = poetry.get("dependencies", {}) | poetry.get("group", {}).get("main", {}).get("dependencies", {})
-    sources = {name_of(name): tables_of(value) for name, value in (tables | uv.get("sources", {})).items()}
-    optional = [
-        one for extra in extras for one in project.get("optional-dependencies", poetry.get("extras", {})).get(extra, ())
+    tools = content.get("tool", {})
+    poetry_groups = by_name(tools.get("poetry", {}).get("group", {}))
+    groups = sorted({*_standard_groups(content), *poetry_tables(content).keys() - {MAIN}})
+    defaults = tools.get("uv", {}).get("default-groups", ())
+    if defaults == "all":
+        defaults = groups
+    elif "poetry" in tools or file.with_name("poetry.lock").is_file():
+        defaults = [name for name in groups if not poetry_groups.get(name, {}).get("optional")]
+    read = partial(_pyproject_packages, content, file)
+    return PackageList(read, groups, list(_extras(content)), list(map(name_of, defaults)))
+
+
+def poetry_tables(content: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    """The dependencies of each of Poetry's groups in a pyproject.toml."""
+    poetry = content.get("tool", {}).get("poetry", {})
+    groups = {name: group.get("dependencies", {}) for name, group in by_name(poetry.get("group", {})).items()}
+    groups[MAIN] = poetry.get("dependencies", {}) | groups.get(MAIN, {})
+    if "dev-dependencies" in poetry:
+        groups["dev"] = poetry["dev-dependencies"] | groups.get("dev", {})
+    return groups
+
+
+def _standard_groups(content: Mapping[str, Any]) -> dict[str, Any]:
+    return by_name(content.get("dependency-groups", {}))
+
+
+def _extras(content: Mapping[str, Any]) -> dict[str, Any]:
+    of_poetry = content.get("tool", {}).get("poetry", {}).get("extras", {})
+    return by_name(content.get("project", {}).get("optional-dependencies", of_poetry))
+
+
+def _pyproject_packages(content: Mapping[str, Any], file: Path, selection: Selection) -> Iterator[Listed]:
+    tools = content.get("tool", {})
+    uv, tables = tools.get("uv", {}), poetry_tables(content)
+    indexes = [
+        *tools.get("poetry", {}).get("source", ()),
+        *uv.get("index", ()),
+        *tools.get("pdm", {}).get("source", ()),
     ]
-    if "dependencies" in project:
-        for one in (listed_in(line, file.parent) for line in (*project["dependencies"], *optional)):
-            places = (source_of(table, file, indexes) for table in sources.get(name_of(one.requirement), ()))
-            yield replace(one, source=next(filter(None, places), one.source))
-        yield from (listed_in(CONSTRAINT + line, file.parent) for line in uv.get("constraint-dependencies", ()))
-        return
-    for name, value in tables.items():
-        for table in tables_of(value):
-            if name != "python" and (not table.get("optional") or name in optional):
-                yield from_table(name, table, file, indexes)
-    dynamic = tools.get("setuptools", {}).get("dynamic", {}).get("dependencies", {}).get("file", ())
-    for name in [dynamic] if isinstance(dynamic, str) else dynamic:
+    indexes += [{"url": url} for url in (uv.get("index-url", ""), *uv.get("extra-index-url", ()))]
+    for index in indexes:
+        yield from _index(index, is_explicit=index.get("explicit") or index.get("priority") == "explicit")
+    yield from (links_at(place, file) for place in uv.get("find-links", ()))
+
+    sources = by_name(tables[MAIN] | uv.get("sources", {}))
+    for line in _standard_lines(content, selection):
+        one = listed_in(line, file.parent)
+        places = (source_of(table, file, indexes) for table in tables_of(sources.get(name_of(one.requirement), [])))
+        yield replace(one, source=next(filter(None, places), one.source))
+    yield from (listed_in(CONSTRAINT + line, file.parent) for line in uv.get("constraint-dependencies", ()))
+
+    if "dependencies" in content.get("project", {}):
+        del tables[MAIN]  # then it only names their sources
+    optional = {name_of(line) for extra in selection.extras for line in _extras(content).get(extra, ())}
+    for group in (MAIN, *selection.groups):
+        for name, value in tables.get(group, {}).items():
+            for table in tables_of(value):
+                if name != "python" and (not table.get("optional") or name_of(name) in optional):
+                    yield from_table(name, table, file, indexes)
+    for name in strings_in(tools.get("setuptools", {}).get("dynamic", {}).get("dependencies", {}).get("file", ())):
         yield Listed("-r", source=file.parent / name)
 
 
-def pipfile(file: Path) -> Iterator[Listed]:
+def _standard_lines(content: Mapping[str, Any], selection: Selection) -> Iterator[str]:
+    """The selected requirements of PEP 621 and 735. Groups and extras may include others."""
+    project = content.get("project", {})
+    groups, extras = _standard_groups(content), by_name(project.get("optional-dependencies", {}))
+    pending = list(project.get("dependencies", ()))
+    pending += [line for extra in selection.extras for line in extras.pop(extra, ())]
+    pending += [{"include-group": group} for group in selection.groups]
+    for item in pending:  # grows during the loop
+        if isinstance(item, dict):
+            pending += groups.pop(name_of(item["include-group"]), ())
+        elif name_of(item) == name_of(project.get("name", "")) and extras.keys() & extras_of(item):
+            pending += [line for extra in extras_of(item) for line in extras.pop(extra, ())]
+        elif item in project.get("dependencies", ()) or name_of(item) != name_of(project.get("name", "")):
+            yield item
+
+
+def _index(index: Mapping[str, Any], *, is_explicit: bool) -> Iterator[Listed]:
+    """An explicit index serves only the packages that name it. A private one is their source."""
+    if (url := index.get("url")) and not (is_explicit and private(url)):
+        yield Listed(INDEX, source=url)
+
+
+def pipfile(file: Path) -> PackageList:
     content = toml_in(file)
-    for index in content.get("source", [])[:1]:  # the others serve only the packages that name them
-        _check_index(file, index["url"])
-    for name, value in content.get("packages", {}).items():
-        yield from_table(name, tables_of(value)[0], file, content.get("source", ()))
+    indexes, groups = content.get("source", ()), pipenv_groups(content)
+
+    def read(selection: Selection) -> Iterator[Listed]:
+        for at, index in enumerate(indexes):
+            yield from _index(index, is_explicit=at > 0)
+        if content.get("pipenv", {}).get("allow_prereleases"):
+            yield Listed(PRE)
+        for group in (MAIN, *selection.groups):
+            for name, value in groups.get(group, {}).items():
+                yield from_table(name, tables_of(value)[0], file, indexes)
+
+    return PackageList(read, sorted(groups.keys() - {MAIN}))
 
 
-def setup_py(file: Path) -> Iterator[Listed]:
-    """Its `install_requires`, if that is a list of strings, or the name of one."""
+def pipenv_groups(content: Mapping[str, Any]) -> dict[str, Any]:
+    """The categories of a Pipfile or its lock, which have different names for the usual two."""
+    usual = {"packages": MAIN, "default": MAIN, "dev-packages": "dev", "develop": "dev"}
+    names = (name for name in content if name not in (*_PIPFILE_SETTINGS, "_meta"))
+    return {usual.get(name, name_of(name)): content[name] for name in names}
+
+
+def setup_py(file: Path) -> PackageList:
+    arguments = setup_arguments(file)
+    return _setuptools_list(file, arguments.get("install_requires", ()), arguments.get("extras_require", {}))
+
+
+def setup_arguments(file: Path) -> dict[str, Any]:
+    """The arguments of `setup` that are literals, or the names of literals."""
     tree = ast.parse(file.read_bytes())
     values = {ast.unparse(one.targets[0]): one.value for one in tree.body if isinstance(one, ast.Assign)}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.keyword) and node.arg == "install_requires":
-            items = getattr(values.get(ast.unparse(node.value), node.value), "elts", ())
-            yield from (listed_in(str(one.value), file.parent) for one in items if isinstance(one, ast.Constant))
+
+    def literal(node: ast.expr) -> Any:
+        node = values.get(ast.unparse(node), node)
+        if isinstance(node, ast.List | ast.Tuple | ast.Set):
+            return [one.value for one in node.elts if isinstance(one, ast.Constant)]
+        if isinstance(node, ast.Dict):
+            pairs = zip(node.keys, node.values, strict=True)
+            return {key.value: literal(value) or () for key, value in pairs if isinstance(key, ast.Constant)}
+        return node.value if isinstance(node, ast.Constant) else None
+
+    found = {}
+    for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
+        if ast.unparse(call.func).endswith("setup") or any(one.arg == "install_requires" for one in call.keywords):
+            found |= {one.arg: value for one in call.keywords if one.arg and (value := literal(one.value))}
+    return found
+
+
+def setup_cfg(file: Path) -> PackageList:
+    def lines(value: str) -> list[str]:
+        if value.startswith("file:"):
+            return [f"-r {name.strip()}" for name in value.removeprefix("file:").split(",")]
+        return strings_in(value if "\n" in value else value.replace(";", "\n"))  # as setuptools splits it
+
+    sections = setup_sections(file)
+    extras = {name: lines(value) for name, value in sections.get("options.extras_require", {}).items()}
+    return _setuptools_list(file, lines(sections.get("options", {}).get("install_requires", "")), extras)
+
+
+def setup_sections(file: Path) -> dict[str, dict[str, str]]:
+    parser = configparser.RawConfigParser(strict=False)
+    parser.read_string(document_text(file.read_bytes()))
+    return {name: dict(parser[name]) for name in parser.sections()}
+
+
+def _setuptools_list(file: Path, required: str | Sequence[str], optional: Mapping[str, Any]) -> PackageList:
+    extras = by_name(optional)
+
+    def read(selection: Selection) -> Iterator[Listed]:
+        for lines in (required, *(extras.get(name, ()) for name in selection.extras)):
+            yield from pip_lines(strings_in(lines), file)
+
+    return PackageList(read, extras=list(filter(None, extras)))
 
 
 def conda_environment(file: Path) -> Iterator[Listed]:
@@ -190,9 +326,7 @@ def _bounds(constraint: str) -> Iterator[tuple[str, str]]:
         yield from ((">=", version.removesuffix(".*")), ("<", ".".join(map(str, [*same, last + 1]))))
 
 
-def _check_index(file: Path, url: str) -> None:
-    if private(url):
-        raise InvalidArgument(
-            f"{file} names an index of its own, but workers use theirs, where a name may be another package: pass a "
-            "lock file to --requirements, or remove that index and bring its packages with `pip wheel -w wheels NAME`"
-        )
+def python_specifiers(constraint: str) -> tuple[str, ...]:
+    """The alternatives in Poetry's or Pipenv's constraint on Python, where 3.11 means 3.11.*."""
+    parts = (re.sub(r"^\d+(\.\d+)?$", r"\g<0>.*", part.strip()) for part in re.split(r"\|+", constraint))
+    return tuple(filter(None, (",".join(map("".join, _bounds(part))) for part in parts)))

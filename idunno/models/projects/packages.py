@@ -2,19 +2,16 @@
 #
 # Rule 1: a folder that needs no discovery keeps its packages, unless an option says otherwise or
 #         no worker could install them.
-# Rule 2: a package from a URL, a path or a private index never becomes a bare name.
-# Rule 3: a list leads to no file outside the folder, unless the deployer has chosen that list. A
-#         gateway runs this on uploads, outside any sandbox.
+# Rule 2: an import that the selection lacks gets the version that another group or extra has.
 from __future__ import annotations
 
 import ast
-import os
 import re
 import shlex
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -23,19 +20,24 @@ from idunno.base.text import one_line, some_of
 from idunno.models import requirements
 from idunno.models.kinds.code_paths import imports
 from idunno.models.kinds.contents import is_pickle, pieces
-from idunno.models.kinds.files import REQUIREMENTS, made_file, model_file
+from idunno.models.kinds.files import REQUIREMENTS, made_file
+from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda
+from idunno.models.kinds.install_options import InstallOptions, read_options
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for
 from idunno.models.kinds.requirements import lines_in, lines_of, merged, name_of
 from idunno.models.kinds.usage import modules_of, used_models
-from idunno.models.projects import locks, package_lists
+from idunno.models.projects import package_lists
 from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
 from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.package_lists import INCLUDES, Listed
-from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX, WHEELS
+from idunno.models.projects.package_lists import INCLUDES, INDEX
+from idunno.models.projects.selection import DEVELOPMENT, Listed
+from idunno.models.projects.stored_list import StoredList, open_list, reading
+from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX
 
 LOCKS: Final = ("uv.lock", "pylock.toml", "poetry.lock", "Pipfile.lock", "requirements.lock")
-LISTS: Final = (REQUIREMENTS, *LOCKS, "pyproject.toml", "Pipfile", "environment.yml", "environment.yaml", "setup.py")
+_UNLOCKED: Final = ("pyproject.toml", "Pipfile", "environment.yml", "environment.yaml", "setup.py", "setup.cfg")
+LISTS: Final = (REQUIREMENTS, *LOCKS, *_UNLOCKED)
 """In a folder, the first that names a package counts."""
 _OTHER_LIST: Final = re.compile(r"(?i)(?!.*(dev|test|docs?\b|lint|train)).*requir\w*ments?.*\.txt")
 _VARIANT: Final = re.compile(r"-(cpu|gpu|binary|headless|contrib|skinny|slim|simd)\b")
@@ -52,6 +54,8 @@ class Packages:
     notes: list[str] = field(default_factory=list)
     machine_version: int = 0
     """A worker of 0.4 would ignore FIT and RELAX, and store other releases for good."""
+    withheld: Sequence[str] = ()
+    """The lists that are not sent, because they have credentials."""
 
 
 def packages_of(
@@ -68,146 +72,168 @@ def packages_of(
     app, own = (folder / entry).parent if entry else folder, folder / REQUIREMENTS
     lists = _lists(root, entry, paths if is_discovered else {}) if root.is_dir() else []
     chosen, is_searched = options.requirements, is_discovered and not mode  # an exported version has a mode
-    if chosen is None and is_searched:
-        chosen = next((one for one in lists if one.name == REQUIREMENTS or _names_packages(one, app)), None)
+    if chosen is None and (options.groups or options.extras):
+        chosen = _list_with_groups(root, lists, app)
+    elif chosen is None and is_searched:
+        usable = (one for one in lists if not _is_development_lock(one))
+        chosen = next((one for one in usable if one.name == REQUIREMENTS or _names_packages(one, app)), None)
     source = chosen or (own if own in lists else "the model's files" if content else "")
     ignored = [one for one in lists if not mode and _is_ignored(one, chosen or own, app)]
     origin = source or ("its imports" if is_searched else "the nodes' own Python")
     if not (chosen or is_searched or (options.relax and content) or cannot_install(content)):
-        return Packages(list(files), (), [_choice(origin, ignored)] * bool(ignored or options.relax), 8 if mode else 0)
+        notes = [_choice(origin, ignored)] if ignored or options.relax else []
+        if entry.endswith(".py") and stored.path is None and not mode and requirements.read_preferences(content):
+            # A saved release without a wheel gives way to the nearest one, not to the newest.
+            content, mode = content + _text([FIT, *InstallOptions(keeps_pins=True).lines()]), FIT
+            named[REQUIREMENTS] = made_file(REQUIREMENTS, content)
+        if own in lists:  # a kind speaks for the packages that it chooses
+            notes += _cuda_notice(lines_of(content))
+        return Packages(list(named.values()), (), notes, read_options(content).machine_version if mode else 0)
 
-    draft = _Draft(folder, named, [], options.relax or mode == RELAX, is_confined=options.requirements is None)
-    draft.add(_read(chosen, app) if chosen else package_lists.pip_lines(lines_of(content), own), chosen or own)
+    relax, file = options.relax or mode == RELAX, chosen or own
+    draft = StoredList(folder, named, relax, is_confined=options.requirements is None, options=InstallOptions())
+    unselected = _Unselected(file)
+    if chosen:
+        unselected = _add_selected(draft, chosen, app, options)
+    else:
+        draft.options = read_options(content)
+        draft.add(package_lists.pip_lines(lines_of(content), own), own)
+    selected = set(map(name_of, draft.lines))
     models, outdated = used_models(paths, [entry] if entry in paths else paths), list[list[str]]()
     if is_discovered:
         models = models or used_models(paths, paths)  # a variable may name the model
-        draft.add_to_path(chosen.parent if chosen else folder)
+        draft.add_to_path(file.parent)
     if chosen is None or lines_of(chosen.read_bytes()):  # an empty file selects the nodes' packages
         if chosen and stored.path is None:  # keep what the model's kind has added
             written = lines_in(own) if own in lists else []
-            draft.lines = merged(draft.lines, [line for line in lines_of(content) if line not in written])
-        if is_searched:
-            outdated = draft.add_imported(modules_of(paths, [entry]).values(), models, has_list=bool(source))
+            needed = [line for line in lines_of(content) if line not in written]
+            unselected.supply(draft, set(map(name_of, needed)))
+            draft.lines = merged(draft.lines, needed)
+        if is_searched or (unselected.entries and entry in paths):
+            names = _imported(named, modules_of(paths, [entry]).values(), models, has_list=bool(source))
+            unselected.supply(
+                draft, {IMPORTS.get(name, name_of(name)) for name in names if name in IMPORTS or "/" not in name}
+            )
+            if is_searched:
+                _add_well_known(draft, names, has_list=bool(source))
+                outdated = [[OUTDATED[name]] for name in sorted(names & OUTDATED.keys())]
+    if draft.options.lock and (added := set(map(name_of, draft.lines)) - selected):
+        draft.options.added += sorted(added)
+        unselected.constrain(draft)
+    for project in dict.fromkeys([*draft.installed, file.parent]):
+        draft.add_metadata(project)
+    withheld = draft.withhold_credentials([file, *lists])
+
     included = {file for file, _ in draft.included}
     notes = [_choice(origin, [one for one in ignored if one.resolve() not in included]), *draft.notes]
-    head = [OWN_PACKAGES] * (not source) + [RELAX if draft.relax else FIT]
-    text = "".join(f"{line}\n" for line in dict.fromkeys([*head, *draft.lines])).encode()
+    notes = [*dict.fromkeys(map(one_line, notes)), *_cuda_notice(draft.lines)]
+    head = [OWN_PACKAGES] * (not source) + [RELAX if relax else FIT, *draft.options.lines()]
     preferences = requirements.read_preferences(content) if mode else [*preferences_for(models), *outdated]
-    named[REQUIREMENTS] = made_file(REQUIREMENTS, requirements.with_preferences(text, preferences))
-    return Packages(list(named.values()), tuple(dict.fromkeys(draft.path)), [*dict.fromkeys(map(one_line, notes))], 8)
+    named[REQUIREMENTS] = made_file(
+        REQUIREMENTS, requirements.with_preferences(_text([*head, *draft.lines]), preferences)
+    )
+    path = tuple(dict.fromkeys(draft.path))
+    return Packages(list(named.values()), path, notes, draft.options.machine_version, withheld)
 
 
 @dataclass(slots=True)
-class _Draft:
-    """A requirements.txt that is being written. It adds to `files` and `notes`."""
+class _Unselected:
+    """The packages of the groups and extras that are not selected."""
 
-    root: Path
-    files: dict[str, ModelFile]
-    notes: list[str]
-    relax: bool
-    is_confined: bool
-    lines: list[str] = field(default_factory=list)
-    path: list[str] = field(default_factory=list)
-    included: set[tuple[Path, str]] = field(default_factory=set)
+    file: Path
+    entries: dict[str, dict[str, list[Listed]]] = field(default_factory=dict)
+    """By package, and by the flag that would select it."""
 
-    def add(self, listed: Iterable[Listed], file: Path) -> None:
-        for one in listed:
-            if one.requirement in INCLUDES:
-                self._include(Path(one.source), file, INCLUDES[one.requirement])
+    def supply(self, draft: StoredList, needed: set[str]) -> None:
+        """Add those of them that are needed (rule 2). Raises InvalidArgument."""
+        lacking = set(map(_library, needed)) - _libraries_in(draft.lines)
+        for name, by_flag in self.entries.items():
+            if _library(name) not in lacking:
                 continue
-            name, line = name_of(one.requirement), self._located(one, file) if one.source else one.requirement
-            markers, hashes = list(filter(None, one.markers)), one.hashes if line == one.requirement else ()
-            if one.source:
-                markers = markers if hashes else []
-            elif name == "sklearn":
-                line, hashes = "scikit-learn", ()
-                self.notes.append(f"sklearn in {file} is read as scikit-learn")
-            elif name in sys.stdlib_module_names or name == "pkg-resources":
-                line = ""
-                self.notes.append(f"{name} in {file} is left out: it comes with Python")
-            elif name in PLATFORMS and not re.search("platform|os_name", "".join(markers)):
-                markers.append(f'sys_platform == "{PLATFORMS[name]}"')
-                self.notes.append(f"{name} in {file} is left out: it is not for Linux")
-            elif self.relax and not self._is_exported(file):
-                line, hashes = re.sub(r"(?i)^psycopg2(?![\w-])", "psycopg2-binary", line), ()
-                self.notes += ["--relax takes psycopg2-binary for psycopg2"] * (name == "psycopg2")
-                self.notes += [f"--relax ignores the hashes in {file}"] * bool(one.hashes)
-            self.lines += _checked(line, markers, hashes, file) if line else []
+            lacking.remove(_library(name))
+            releases = {frozenset(one.requirement for one in entries) for entries in by_flag.values()}
+            if draft.options.lock and len(releases) > 1:
+                why = f"the project uses {name}, of which {self.file} has several releases"
+                raise InvalidArgument(one_line(f"{why}: choose with {' or '.join(by_flag)}"))
+            flag, entries = next(iter(by_flag.items()))
+            draft.add([*self.entries.get(INDEX, {}).get(flag, ()), *entries], self.file)
+            draft.notes.append(f"added, because the project uses it: {name}, in the version of `{flag}`")
 
-    def add_imported(
-        self, trees: Iterable[ast.Module], models: Mapping[str, Path], *, has_list: bool
-    ) -> list[list[str]]:
-        """Add the well-known packages that the list lacks. Returns preferences for old code."""
-        body = [one for tree in trees for one in tree.body]
-        if has_list:  # other imports may be optional
-            body = [one for one in body if isinstance(one, ast.Import | ast.ImportFrom)]
-        own = {part for name in self.files if name.endswith(".py") for part in name.removesuffix(".py").split("/")}
-        paths = [PurePosixPath(one) for one in imports(ast.Module(body, []))]
-        names = {str(part) for one in paths for part in (one, *one.parents[:-1])} - own - sys.stdlib_module_names
-        names |= {module for path in models.values() for module in _pickled_modules(path)} - own
-        needed = {IMPORTS[name] for name in names & IMPORTS.keys()}
-        listed = {name_of(line.removeprefix(CONSTRAINT) if line.endswith(NEVER) else line) for line in self.lines}
-        listed = {_VARIANT.sub("", name) for name in listed}
-        if added := sorted(name for name in needed if _VARIANT.sub("", name) not in listed):
-            old = ((re.match(pin, line.lower()), its) for pin, its in TENSORFLOWS.items() for line in self.lines)
-            tensorflow = next((match.expand(its) for match, its in old if match), "tensorflow")
-            added = [tensorflow if name == "tensorflow" else name for name in added]
-            self.lines += added
-            self.notes.append(f"added, because the project uses them and lists no version: {', '.join(added)}")
-        if not has_list and (unknown := sorted(filter(str.isidentifier, names - IMPORTS.keys()))):
-            self.notes.append(f"no package is guessed for {some_of(unknown)}: list the packages in {REQUIREMENTS}")
-        return [[OUTDATED[name]] for name in sorted(names & OUTDATED.keys())]
+    def constrain(self, draft: StoredList) -> None:
+        for name in sorted(self.entries.keys() - {INDEX, *map(name_of, draft.lines)}):
+            draft.constrain(next(iter(self.entries[name].values())), self.file)
 
-    def add_to_path(self, project: Path) -> bool:
-        """Make a folder's code importable, as installing it would. False if none of it is sent."""
-        folders = [Path(os.path.relpath(one.resolve(), self.root.resolve())) for one in (project, project / "src")]
-        code = [Path(name) for name in self.files if name.endswith(".py")]
-        found = [one for one in folders if not one.parts or any(one in name.parents for name in code)]
-        self.path += [one.as_posix() for one in found if one.parts]
-        return bool(found)
 
-    def _include(self, file: Path, by: Path, prefix: str = "", extras: Sequence[str] = ()) -> None:
-        if not self._may_read(file):
-            flag = f"--requirements {shlex.quote(str(by))}"
-            raise InvalidArgument(
-                one_line(f"{by} includes {file}, which is not in {self.root}: if it exists, add {flag}")
-            )
-        if (key := (file.resolve(), prefix + ",".join(extras))) not in self.included:
-            self.included.add(key)
-            for one in _read(file, file.parent, extras):
-                self.add([one if one.source else replace(one, requirement=prefix + one.requirement)], file)
+def _add_selected(draft: StoredList, file: Path, app: Path, options: ProjectOptions) -> _Unselected:
+    unselected = _Unselected(file)
+    with reading(file):
+        listing = open_list(file, app)
+        selection = listing.select(file, options.groups, options.extras)
+        listed = list(listing.packages(selection))
+        names = {name_of(one.requirement) for one in listed} - {INDEX}
+        alternatives = dict(listing.alternatives(selection))
+        for flag, wider in alternatives.items():
+            for one in listing.packages(wider):
+                if (name := name_of(one.requirement)) not in names:
+                    unselected.entries.setdefault(name, {}).setdefault(flag, []).append(one)
+    draft.options = read_options(file.read_bytes()) if file.suffix == ".txt" else InstallOptions(listing.lock)
+    draft.add(listed, file)
+    if selection.flags():
+        draft.notes.append(f"selected in {file}: {' '.join(selection.flags())}")
+    if alternatives:
+        draft.notes.append(f"not selected in {file}: {some_of(list(alternatives))}")
+    if listing.lock:
+        if unhashed := [line.partition(";")[0] for line in draft.lines if "==" in line and "--hash=" not in line]:
+            draft.notes.append(f"{file} has no hash of a wheel for {some_of(unhashed)}, so only the version is checked")
+        if draft.relax:
+            draft.notes.append(f"--relax also accepts compiled wheels whose hashes are not in {file}")
+    return unselected
 
-    def _may_read(self, file: Path) -> bool:
-        return file.is_file() and (not self.is_confined or file.resolve().is_relative_to(self.root.resolve()))
 
-    def _located(self, one: Listed, file: Path) -> str:
-        """The line for a package that no public index may supply (rule 2)."""
-        name, source = name_of(one.requirement.removeprefix(CONSTRAINT)), one.source
-        never = name and CONSTRAINT + name + NEVER
-        if isinstance(source, Path) and source.suffix == ".whl" and self._may_read(source):
-            self.files[WHEELS + source.name] = model_file(source, WHEELS + source.name)
-        if wheels := [each for each in self.files if requirements.wheel_of(each) and name_of(each) == name]:
-            return max(wheels, key=lambda each: f"-{one.requirement.partition('==')[2]}-" in each)
-        if one.hashes:
-            self.notes.append(f"{file} uses a private index: the workers' index must have the same files")
-            return one.requirement
-        if isinstance(source, Path) and (self.add_to_path(source) or source.resolve() == file.parent.resolve()):
-            for its in filter(self._may_read, (source / "pyproject.toml", source / "setup.py")):
-                if "lock" not in file.name:  # which has their packages already
-                    self._include(its, file, extras=package_lists.extras_of(one.requirement))
-            return never
-        place = re.sub(r"(?<=//)[^/]*@|[?#].*", "", str(source))  # without passwords and tokens
-        why = one_line(f"{file} takes {name or 'a package'} from {place}, which workers do not use")
-        build = f"bring it with `pip wheel --no-deps -w {shlex.quote(str(self.root / WHEELS))} SOURCE`"
-        if not self.relax:
-            raise InvalidArgument(f"{why}: {build}, or leave it out with --relax")
-        self.notes.append(f"{why}, so --relax leaves it out: if it is needed, {build}")
-        return never
+def _imported(
+    files: Iterable[str], trees: Iterable[ast.Module], models: Mapping[str, Path], *, has_list: bool
+) -> set[str]:
+    """What the code and its pickles import from packages, with slashes for dots."""
+    body = [one for tree in trees for one in tree.body]
+    if has_list:  # other imports may be optional
+        body = [one for one in body if isinstance(one, ast.Import | ast.ImportFrom)]
+    own = {part for name in files if name.endswith(".py") for part in name.removesuffix(".py").split("/")}
+    paths = [PurePosixPath(one) for one in imports(ast.Module(body, []))]
+    names = {str(part) for one in paths for part in (one, *one.parents[:-1])}
+    names |= {module for path in models.values() for module in _pickled_modules(path)}
+    return names - own - sys.stdlib_module_names
 
-    @staticmethod
-    def _is_exported(file: Path) -> bool:
-        """The hashes in such a file may be all that tells a private package."""
-        return file.suffix == ".txt" and file.is_file() and bool(requirements.read_mode(file.read_bytes()))
+
+def _add_well_known(draft: StoredList, names: set[str], *, has_list: bool) -> None:
+    needed, listed = {IMPORTS[name] for name in names & IMPORTS.keys()}, _libraries_in(draft.lines)
+    if added := sorted(name for name in needed if _library(name) not in listed):
+        old = ((re.match(pin, line.lower()), its) for pin, its in TENSORFLOWS.items() for line in draft.lines)
+        tensorflow = next((match.expand(its) for match, its in old if match), "tensorflow")
+        added = [tensorflow if name == "tensorflow" else name for name in added]
+        draft.lines += added
+        draft.notes.append(f"added, because the project uses them and lists no version: {', '.join(added)}")
+    if not has_list and (unknown := sorted(filter(str.isidentifier, names - IMPORTS.keys()))):
+        draft.notes.append(f"no package is guessed for {some_of(unknown)}: list the packages in {REQUIREMENTS}")
+
+
+def _library(package: str) -> str:
+    return _VARIANT.sub("", package)
+
+
+def _libraries_in(lines: Iterable[str]) -> set[str]:
+    return {_library(name_of(line.removeprefix(CONSTRAINT) if line.endswith(NEVER) else line)) for line in lines}
+
+
+def _cuda_notice(lines: Sequence[str]) -> list[str]:
+    """What the list itself shows. Only the worker's pip finds indirect dependencies."""
+    if any(is_cuda(name_of(line)) for line in lines):
+        return [CUDA_NOTICE]
+    torches = [line for line in lines if name_of(line) == "torch"]
+    return [TORCH_NOTE] if torches and not any("+cpu" in line for line in torches) else []
+
+
+def _text(lines: Iterable[str]) -> bytes:
+    return "".join(f"{line}\n" for line in dict.fromkeys(lines)).encode()
 
 
 def _pickled_modules(file: Path) -> Iterator[str]:
@@ -216,54 +242,50 @@ def _pickled_modules(file: Path) -> Iterator[str]:
             yield from (module for module in PICKLED if re.search(rb"%b\.[a-z_]" % module.encode(), piece))
 
 
-def _checked(line: str, markers: Sequence[str], hashes: Sequence[str], file: Path) -> list[str]:
-    line += " ; " * bool(markers) + " and ".join(f"({one})" for one in markers)
-    try:
-        return requirements.read_requirements(" --hash=".join([line, *hashes]).encode())
-    except InvalidArgument as error:
-        raise InvalidArgument(f"{file}: {str(error).partition(': ')[2]}") from None
-
-
 def _lists(root: Path, entry: str, files: Iterable[str]) -> list[Path]:
     """The files that may list the packages, beginning with the nearest to the entry."""
-    usual = [root / folder / name for folder in PurePosixPath(entry or "_").parents for name in LISTS]
-    others = sorted(filter(_OTHER_LIST.fullmatch, files), key=lambda name: not re.search("prod|api|serv", name))
+    usual = []
+    for folder in (root / one for one in PurePosixPath(entry or "_").parents):
+        named_locks = _production_first(sorted(one.name for one in folder.glob("pylock.*.toml")))
+        usual += [folder / name for name in (REQUIREMENTS, *LOCKS, *named_locks, *_UNLOCKED)]
+    others = _production_first(filter(_OTHER_LIST.fullmatch, files))
     return list(filter(Path.is_file, dict.fromkeys([*usual, *(root / name for name in others)])))
 
 
-def _read(file: Path, app: Path, extras: Sequence[str] = ()) -> list[Listed]:
-    readers: dict[str, Callable[[Path], Iterator[Listed]]] = {
-        r"uv\.lock": lambda one: locks.uv_lock(one, app),
-        r"pylock\.(.*\.)?toml": locks.pylock,
-        r"poetry\.lock": locks.poetry_lock,
-        r"Pipfile\.lock": locks.pipfile_lock,
-        r"Pipfile": package_lists.pipfile,
-        r".*\.toml": lambda one: package_lists.pyproject(one, extras),
-        r".*\.ya?ml": package_lists.conda_environment,
-        r".*\.py": package_lists.setup_py,
-    }
-    read = next((readers[name] for name in readers if re.fullmatch(name, file.name)), package_lists.requirements_txt)
-    if not file.is_file():
-        raise InvalidArgument(f"{file} is not a file: give --requirements a path from the current folder")
-    try:
-        return list(read(file))
-    except InvalidArgument:
-        raise
-    except (ValueError, SyntaxError, LookupError, TypeError, AttributeError, RecursionError) as error:
-        why = one_line(f"{type(error).__name__}: {error}", characters_max=200)
-        raise InvalidArgument(f"{file} cannot be read ({why}): fix it, or choose another with --requirements") from None
+def _production_first(names: Iterable[str]) -> list[str]:
+    return sorted(names, key=lambda name: not re.search("prod|api|serv", name))
+
+
+def _is_development_lock(file: Path) -> bool:
+    return file.name.startswith("pylock.") and bool(DEVELOPMENT.search(file.name))
+
+
+def _list_with_groups(root: Path, lists: Sequence[Path], app: Path) -> Path:
+    for file in lists:
+        with reading(file):
+            listing = open_list(file, app)
+        if listing.groups or listing.extras or listing.lock:
+            return file
+    raise InvalidArgument(f"{root} has no list of packages with groups or extras: name one with --requirements")
 
 
 def _names_packages(file: Path, app: Path) -> bool:
     """A pyproject.toml often has only the settings of tools."""
     try:
-        return any(one.requirement in INCLUDES or not isinstance(one.source, Path) for one in _read(file, app))
+        with reading(file):
+            listing = open_list(file, app)
+            if listing.lock and (listing.groups or listing.extras):
+                return True
+            listed = [one for one in listing.packages(listing.select(file, (), ())) if one.requirement != INDEX]
     except (InvalidArgument, OSError):  # reported if the file is used
         return True
+    paths = [one.source for one in listed if isinstance(one.source, Path) and one.requirement not in INCLUDES]
+    return len(listed) > len(paths) or any(path.suffix == ".whl" for path in paths)
 
 
 def _is_ignored(file: Path, used: Path, app: Path) -> bool:
-    is_locked = used.name in LOCKS and file in (used.with_name("pyproject.toml"), used.with_suffix(""))
+    is_lock = used.name in LOCKS or used.name.startswith("pylock.")
+    is_locked = is_lock and file in (used.with_name("pyproject.toml"), used.with_suffix(""))
     return file.resolve() != used.resolve() and not is_locked and _names_packages(file, app)
 
 

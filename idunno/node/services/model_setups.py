@@ -32,14 +32,15 @@ class ModelSetups:
     async def _setup(self, call: Call[AskSetup]) -> Setup:
         model, version = call.request.model, call.request.version
         if call.request.own:
-            step = self._proofs.agent.progress(model, version)
-            return Setup({self._node.name: step} if step else {})
+            step, *notices = self._proofs.agent.progress(model, version).split("\n")
+            return Setup({self._node.name: step} if step else {}, notices)
         record = self._node.machine.registry.version(model, version)
         nodes = [worker.node for worker in record.workers if worker.state == "assigned"] if record else []
         request = AskSetup(model, version, own=True)
         # The state of the model reports a lost worker.
         setups, _ = await self._node.call_all(nodes[:ASKED_MAX], SETUP, request, timeout_s=ASK_S)
-        return Setup({name: step for setup in setups.values() for name, step in setup.steps.items()})
+        steps = {name: step for setup in setups.values() for name, step in setup.steps.items()}
+        return Setup(steps, sorted({notice for setup in setups.values() for notice in setup.notices}))
 
     async def _restart(self, call: Call[ByModel]) -> Restarted:
         """Failed workers go first, so that they can serve while the others restart."""

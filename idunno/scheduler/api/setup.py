@@ -17,6 +17,7 @@ class AskSetup(msgspec.Struct, frozen=True):
 
 class Setup(msgspec.Struct, frozen=True):
     steps: dict[str, str] = {}  # by the names of workers; those that install nothing now are missing
+    notices: list[str] = []  # they last while the steps change, so that a client that polls misses none
 
 
 class Restarted(msgspec.Struct, frozen=True):

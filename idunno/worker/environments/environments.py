@@ -23,6 +23,8 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.last_lines import LastLines
 from idunno.models import requirements
 from idunno.models.kinds import kind, upstream
+from idunno.models.kinds.indexes import CUDA_NOTICE
+from idunno.models.kinds.install_options import read_options
 from idunno.sandbox.host.limits import megabytes
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -39,7 +41,7 @@ from idunno.sdfs.core.environment_names import (
 from idunno.worker.environments.granted_network import GrantedNetwork
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.lasting_lists import LastingLists
-from idunno.worker.environments.preferences import Wanted
+from idunno.worker.environments.preferences import CUDA_FOUND, Wanted
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel, can_install
@@ -66,6 +68,13 @@ class Progress:
 
     def __init__(self) -> None:
         self.step, self.lines = "", LastLines()
+        self.notices: list[str] = []
+        self.lines.on_lines = self._keep_notice
+
+    def _keep_notice(self, lines: list[str]) -> None:
+        if CUDA_FOUND in lines and not self.notices:
+            self.notices.append(CUDA_NOTICE)
+            log.warning("downloading CUDA libraries", extra={"notice": CUDA_NOTICE})
 
     def __str__(self) -> str:
         line = self.lines.newest().partition(" (from ")[0] if self.step == RESOLVING else ""
@@ -100,7 +109,9 @@ class Environments(ModelCode):
         self._progress: WeakValueDictionary[tuple[str, int], Progress] = WeakValueDictionary()
 
     def progress(self, model: str, version: int) -> str:
-        return str(self._progress.get((model, version), ""))
+        """The current step, followed by a line for each notice."""
+        progress = self._progress.get((model, version))
+        return "" if progress is None else "\n".join([str(progress), *progress.notices])
 
     async def sweep_for_ever(self) -> None:
         while self._lasting is None:
@@ -185,7 +196,7 @@ class Environments(ModelCode):
         preferred = [release for release, *_ in preferences if mode]
         if may_use_own and await on_disk(lambda: requirements.are_installed([*wanted, *preferred])):
             return Wanted()
-        return Wanted(wanted, preferences, mode)
+        return Wanted(wanted, preferences, mode, read_options(content))
 
     async def _content(self, file: ModelFile) -> bytes:
         content = bytearray()

@@ -2,9 +2,12 @@
 #
 # Rule 1: pip gets exact pins, so it finds a conflict at once. With ranges, it would download
 #         release after release, and end at the newest that fits, not at the nearest.
-# Rule 2: a version that the owner wrote moves only with RELAX, and never if it has hashes.
+# Rule 2: a version that the owner wrote moves only with RELAX, and never if only its hashes tell
+#         it from a namesake.
 # Rule 3: in a conflict, the dependency moves. If none of its releases fits, a package that needs
 #         it moves, and last one that has saved a model file.
+# Rule 4: what locked releases declare of each other does not count: the lock's tool has settled it,
+#         perhaps by an override.
 from __future__ import annotations
 
 import re
@@ -52,6 +55,13 @@ class Fitting:
         lines = applying(wanted.lines, wanted.mode)
         self._brought = {name_of(line) for line in lines if line.startswith(WHEELS)}
         self._hashed = {name_of(line.removeprefix(CONSTRAINT)) for line in lines if split_hashes(line)[1]}
+        lock, self._is_exact = wanted.options.lock, wanted.is_exact
+        self._keeps_pins = self._is_exact or (wanted.options.keeps_pins and wanted.mode != RELAX)
+        self._locked = set[str]()
+        if lock:
+            self._hashed &= set(wanted.options.private)
+            self._locked = {name_of(line) for line in lines if not line.startswith(CONSTRAINT)}
+            self._locked -= set(wanted.options.added)
         for line in (line for line in lines if not line.startswith((WHEELS, NO_DEPS))):
             one = _parsed(split_hashes(line.removeprefix(CONSTRAINT))[0])
             self._written[name_of(one.name)] &= one.specifier
@@ -59,7 +69,8 @@ class Fitting:
                 self._required.setdefault(name_of(one.name), set()).update(one.extras)
         self._left_out = {name for name, specifier in self._written.items() if NEVER in map(str, specifier)}
         self._preferred = {name_of(one[0]): one for one in wanted.preferences}
-        if wanted.mode and NO_DEPS not in lines and self.releases("setuptools"):
+        adds_setuptools = lock.has_setuptools if lock and self._is_exact else bool(wanted.mode)
+        if adds_setuptools and NO_DEPS not in lines and self.releases("setuptools"):
             self._preferred["setuptools"] = [undeclared.SETUPTOOLS]
             self._required.setdefault("setuptools", set())
         self._demands = defaultdict[str, list[Demand]](list)
@@ -76,7 +87,21 @@ class Fitting:
         for line in (line for line in undeclared.NEEDS if name_of(line) == name and _within(_specifier(line), found)):
             needs = [(_specifier(one), self._wheels(name_of(one))) for one in undeclared.NEEDS[line].split()]
             broken += [_specifier(line) for wanted, there in needs if there and not _within(wanted, there)]
-        return [version for version in found if not any(_within(one, [version]) for one in broken)]
+        working = [version for version in found if not any(_within(one, [version]) for one in broken)]
+        if self._keeps_pins and not _within(self._written.get(name, SpecifierSet()), working):
+            return found
+        return working
+
+    def follows(self, parent: str, version: Version, dependency: str) -> bool:
+        """Whether pip gets a dependency that a release declares (rule 4)."""
+        if not self._is_locked(parent, version):
+            return True
+        if self._is_exact:
+            return False
+        return dependency not in self._locked or not self._is_locked(dependency, self._held(dependency))
+
+    def _is_locked(self, name: str, version: Version | None) -> bool:
+        return name in self._locked and (version is None or bool(_within(self._written[name], [version])))
 
     def lacking(self) -> dict[str, str]:
         """The requirements that cannot be had, by name."""

@@ -1,15 +1,16 @@
 # Joins fitting.py to pip's resolver, inside pip's process.
 #
 # Why: pip's command line names one failure at a time, and each run would download everything again.
-#      The names that are used here are the same from pip 23 to 26.
+#      The names that are used here are the same in all releases that pyproject.toml admits.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -18,16 +19,20 @@ from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.version import InvalidVersion, Version
 
 from idunno.base.text import some_of
+from idunno.models.kinds.indexes import is_cuda
 from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import BUILD, CONSTRAINT, RELAX
 from idunno.worker.environments.fitting import Demand, Fitting
-from idunno.worker.environments.preferences import REFUSAL, Wanted
+from idunno.worker.environments.hashes import HashedPin, hashed_pins
+from idunno.worker.environments.preferences import CUDA_FOUND, REFUSAL, Wanted
 
 TURNS_MAX: Final = 200
 """Each turn settles one conflict, or passes over one release."""
-LISTED_CHARACTERS_MAX: Final = 700
+LISTED_CHARACTERS_MAX: Final = 550
 """An error in the log has at most 1,000."""
 PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
+_CUDA_TORCH: Final = re.compile(r"torch-([^-+]+-.*manylinux.*x86_64|[^-]+\+cu\d)")
+"""Such a wheel has up to 2.5 GB itself, and pip may download it to learn its dependencies."""
 
 
 def install(wanted: Wanted) -> None:
@@ -37,7 +42,7 @@ def install(wanted: Wanted) -> None:
 
     def resolve(self: Any, roots: list[Any], check_supported_wheels: bool) -> Any:
         finder = self.factory._finder
-        candidates = finder.find_all_candidates
+        candidates = cache(partial(_with_listed_hashes, finder.find_all_candidates, hashed_pins(wanted)))
         fixed = [one for one in roots if one.constraint or one.link] if wanted.mode else []
         fitting = Fitting(wanted, lambda name: _releases(name, candidates(name), fixed))
         if lacking := fitting.lacking():
@@ -58,6 +63,35 @@ def install(wanted: Wanted) -> None:
         _refuse(f"no wheels for {PYTHON} work together: {some_of(list(needs))[:LISTED_CHARACTERS_MAX]}", wanted)
 
     resolver.resolve = resolve
+    _announce_cuda()
+
+
+def _announce_cuda() -> None:
+    preparer = _pip("operations.prepare").RequirementPreparer
+    original = preparer.prepare_linked_requirement
+
+    def prepare(self: Any, requirement: Any, *arguments: Any, **named: Any) -> Any:
+        file = requirement.link.filename
+        if _CUDA_TORCH.match(file) or is_cuda(name_of(file.partition("-")[0])):
+            print(CUDA_FOUND, file=sys.stderr, flush=True)  # noqa: T201
+        return original(self, requirement, *arguments, **named)
+
+    preparer.prepare_linked_requirement = prepare
+
+
+def _with_listed_hashes(find: Callable[[str], list[Any]], pins: Mapping[str, HashedPin], name: str) -> list[Any]:
+    """The files of a package. Of a pinned release, pip would prefer a later build, or one like
+    +cpu, to that with a listed hash."""
+    candidates, pin = find(name), pins.get(name_of(name))
+    if pin is None:
+        return candidates
+    links = [one.link for one in candidates if _version(str(one.version)) and pin.covers(str(one.version))]
+    listed = [
+        link
+        for link in links
+        if f"{link.hash_name}:{link.hash}" in pin.hashes or (link.is_file and pin.admits(Path(link.file_path)))
+    ]
+    return [one for one in candidates if not listed or one.link in listed or one.link not in links]
 
 
 def _amend_dependencies(fitting: Fitting) -> None:
@@ -67,6 +101,9 @@ def _amend_dependencies(fitting: Fitting) -> None:
     def get_dependencies(self: Any, candidate: Any) -> list[Any]:
         own = [one for one in original(self, candidate) if not _name(one) or not fitting.is_left_out(_name(one))]
         version = _version(str(candidate.version))
+        # A name with an extra comes from a package outside the lock, and needs its dependencies.
+        if version and "[" not in candidate.name:
+            own = [one for one in own if not _name(one) or fitting.follows(_name(candidate), version, _name(one))]
         more = fitting.undeclared_by(_name(candidate), version, list(map(_name, own))) if version else []
         return [*(wrap(_requirement(line)) for line in more), *own]
 
@@ -109,6 +146,12 @@ def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
 def _refuse(why: str, wanted: Wanted) -> NoReturn:
     first = "change the list" if wanted.mode == RELAX else "deploy with --relax for the nearest releases that work"
     advice = f"{first}, or build wheels in the project's folder with {BUILD}"
+    if named := wanted.options.public_indexes:
+        advice = (
+            f"add the project's index to each worker with `pip config set global.extra-index-url {named[0]}`, {advice}"
+        )
+    if wanted.mismatch:
+        why, advice = f"{wanted.mismatch}, and {why}", f"lock it for {PYTHON}, run nodes on its Python, {advice}"
     Path(REFUSAL).write_text(f"{why}: {advice}", encoding="utf-8")
     os._exit(0)  # pip would catch an exception, and print its traceback
 

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import importlib
-import json
 import logging
 import os
 import re
@@ -17,6 +16,8 @@ from functools import partialmethod
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
+
+import msgspec
 
 from idunno.worker.environments import pip_hooks
 from idunno.worker.environments.preferences import Wanted
@@ -39,7 +40,7 @@ SKIPPED: Final = re.compile(
 def main() -> None:
     os.nice(NICE)
     os.dup2(2, 1)
-    wanted, brought = Wanted(**json.loads(Path(sys.argv.pop()).read_bytes())), sys.argv.pop()
+    wanted, brought = msgspec.json.decode(Path(sys.argv.pop()).read_bytes(), type=Wanted), sys.argv.pop()
     for name in sorted(os.listdir(brought)) if brought else ():
         _check(os.path.join(brought, name))
     lacks_wheel: list[bool] = []

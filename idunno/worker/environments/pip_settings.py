@@ -27,6 +27,11 @@ class PipSettings(NamedTuple):
     variables: dict[str, str]
     read: list[str]
 
+    def places(self) -> list[str]:
+        """The URLs and folders in which pip looks for packages, besides its default."""
+        names = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_FIND_LINKS")
+        return [place for name in names for place in self.variables.get(name, "").split()]
+
 
 def pip_settings(variables: Mapping[str, str]) -> PipSettings:
     """`variables`: those of the node. Raises InvalidArgument for a configuration that pip cannot

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Final
 
+from idunno.models.kinds.install_options import InstallOptions
 from idunno.models.kinds.requirements import name_of
-from idunno.models.requirements import CONSTRAINT, applies
+from idunno.models.requirements import CONSTRAINT, RELAX, applies
 
 PREFERENCES_MAX: Final = 4
 """scikit-learn and three boosters. Each doubles the number of attempts in the worst case."""
 REFUSAL: Final = "refusal.txt"
 """In this file, pip's process says why what is wanted cannot be had."""
+CUDA_FOUND: Final = "Found a build for CUDA"
+"""pip's process prints this line before it downloads such a wheel."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,17 @@ class Wanted:
     preferences: Sequence[Sequence[str]] = ()
     mode: str = ""
     """FIT, RELAX or "". With a mode, fitting.py applies the preferences."""
+    options: InstallOptions = field(default_factory=InstallOptions)
+
+    @property
+    def mismatch(self) -> str:
+        """Why its lock is not made for this worker; "" if it is, or if there is none."""
+        return self.options.lock.mismatch() if self.options.lock else ""
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the lines are a lock that is installed as it is."""
+        return self.options.lock is not None and self.mode != RELAX and not self.mismatch
 
     def attempts(self, packages: Iterable[str]) -> Iterator[list[str]]:
         """Lines to add for the preferences about `packages`: those of all, then of fewer."""

@@ -15,6 +15,7 @@ import hashlib
 import os
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -24,6 +25,8 @@ import msgspec
 from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.text import some_of
 from idunno.ipc.last_lines import LastLines
+from idunno.models.kinds.indexes import fingerprint
+from idunno.models.kinds.install_options import InstallOptions
 from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import (
     CONSTRAINT,
@@ -39,6 +42,7 @@ from idunno.models.requirements import (
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.environments.hashes import wrong_hash
 from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.pip_settings import PipSettings, pip_settings
 from idunno.worker.environments.preferences import REFUSAL, Wanted
@@ -64,13 +68,16 @@ class Resolver:
     async def resolve(self, wanted: Wanted, pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
         """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen
         for another platform. Raises ModelFailed with pip's last lines."""
+        lock = wanted.options.lock
+        if lock and lock.is_strict and wanted.mismatch and wanted.mode != RELAX:
+            raise _failure(f"{wanted.mismatch}: lock it for the workers, or deploy with --relax", pins)
         unchecked = await on_disk(lambda: _write_lists(wanted.lines, pins, folder))
-        if wanted.mode == FIT and not unchecked:  # pip checks the hashes, and nothing is left to choose
-            wanted = Wanted(wanted.lines)
-        elif wanted.mode:
-            unchecked = [line.removeprefix(CONSTRAINT) for line in wanted.lines]
+        if wanted.mode == FIT and not unchecked and not _needs_hooks(wanted):
+            # pip checks the hashes, so nothing is left to choose, and any index will do.
+            wanted = Wanted(wanted.lines, options=InstallOptions(public_indexes=wanted.options.public_indexes))
         wheels = await self._find(wanted, pins, folder, lines)
-        await on_disk(lambda: _check_hashes(applying(unchecked, wanted.mode), wheels, folder, is_final=not pins))
+        if error := await on_disk(lambda: wrong_hash(wanted, {one.file: folder / one.sha256 for one in wheels})):
+            raise _failure(error, pins)
         if wanted.mode == RELAX and (lost := _unsupplied(wanted, pins, wheels)):
             raise ModelFailed(f"other workers have {some_of(lost)}, but there is no wheel for {PLATFORM}")
         return wheels
@@ -78,17 +85,22 @@ class Resolver:
     async def _find(self, wanted: Wanted, pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
         brought = str(folder / BROUGHT) if await on_disk((folder / BROUGHT).exists) else ""
         download, alone = partial(self._download, pins, folder, brought), ""
+        own = [line for line in wanted.lines if line.startswith((WHEELS, NO_DEPS))]
+        if wanted.options.no_index:
+            return await download(None, wanted, own, lines)
         if brought:
             try:
+                if _needs_hooks(wanted):  # RELAX would leave out all that only the index has
+                    return await download(None, replace(wanted, mode=FIT), own, LastLines())
                 return await _preferring(wanted, partial(download, None, Wanted()), LastLines())
             except ModelFailed as error:
                 alone = str(error).partition(": ")[2]
         settings = await with_passwords(await on_disk(lambda: pip_settings(self._variables)), self._variables)
+        _check_indexes(wanted, settings)
         try:
             if wanted.mode:  # pip_hooks.py gives pip the other lines
-                own = [line for line in wanted.lines if line.startswith((WHEELS, NO_DEPS))]
                 return await download(settings, wanted, own, lines)
-            return await _preferring(wanted, partial(download, settings, Wanted(wanted.lines)), lines)
+            return await _preferring(wanted, partial(download, settings, replace(wanted, preferences=())), lines)
         except NoRoom:
             raise
         except ModelFailed as error:
@@ -112,6 +124,7 @@ class Resolver:
         flags = [NO_DEPS] if NO_DEPS in wanted else []
         arguments = ["download", *OPTIONS, *flags, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]
         arguments += [f"--find-links={brought}"] if brought else []
+        arguments += ["--pre"] if hooked.options.pre else []
         arguments += ["--no-index"] if index is None else []
         variables, read = index or PipSettings({}, [])
         async with finished(
@@ -128,6 +141,28 @@ class Resolver:
             if await on_disk(Path(own, REFUSAL).exists):
                 raise Unresolvable(await on_disk(lambda: Path(own, REFUSAL).read_text(encoding="utf-8")))
             return await on_disk(lambda: [_moved(path, folder) for path in sorted(Path(own, "wheels").glob("*.whl"))])
+
+
+def _needs_hooks(wanted: Wanted) -> bool:
+    """Whether pip would install something else from the lines alone."""
+    options = wanted.options
+    return bool(options.lock or options.private or options.pre or options.no_index)
+
+
+def _failure(why: str, pins: Sequence[str]) -> ModelFailed:
+    """It is final unless another platform has the packages."""
+    return ModelFailed(why) if pins else Unresolvable(why)
+
+
+def _check_indexes(wanted: Wanted, settings: PipSettings) -> None:
+    """Raises ModelFailed, so that a worker with other settings may try."""
+    known = set(map(fingerprint, settings.places()))
+    if lacking := [host for key, host in wanted.options.private_indexes.items() if key not in known]:
+        raise ModelFailed(
+            f"the worker's pip lacks the project's index at {some_of(lacking)}, and elsewhere a name may be another "
+            "package: run `pip config set global.extra-index-url URL` on each worker, deploy a lock file, or bring "
+            "the packages with `pip wheel -w wheels -r requirements.txt`. If it only mirrors PyPI, remove it from the list"
+        )
 
 
 async def _preferring(
@@ -182,23 +217,6 @@ def _located(line: str, folder: Path) -> str:
     if not (folder / BROUGHT / name).is_file():
         raise Unresolvable(f"requirements.txt names {WHEELS}{name}, which is not among the model's files")
     return (folder / BROUGHT / name).as_uri()
-
-
-def _check_hashes(lines: Sequence[str], wheels: Sequence[Wheel], folder: Path, *, is_final: bool) -> None:
-    by_name = {name_of(wheel.pin): wheel for wheel in wheels}
-    for line in lines:
-        hashes, wheel = {one.lower() for one in split_hashes(line)[1]}, by_name.get(name_of(line))
-        if hashes and wheel is not None:
-            algorithms = {one.partition(":")[0] for one in hashes} & hashlib.algorithms_guaranteed
-            if hashes.isdisjoint(_digest(folder / wheel.sha256, name) for name in algorithms):
-                raise (Unresolvable if is_final else ModelFailed)(
-                    f"{wheel.file} has the hash sha256:{wheel.sha256}, which requirements.txt does not list"
-                )
-
-
-def _digest(path: Path, algorithm: str) -> str:
-    with open(path, "rb") as file:
-        return f"{algorithm}:{hashlib.file_digest(file, algorithm).hexdigest()}"
 
 
 def _moved(path: Path, folder: Path) -> Wheel:

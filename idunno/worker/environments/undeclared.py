@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 BROKEN: Final = """cloudpickle<1.3 flask<1.0.3 flask-cors<3.0.8 flask-restful<0.3.8 joblib<0.14 patsy<0.5.3
-pydantic<1.10 pyparsing<2.2.1 python-dateutil<2.7 pytz<2018.4 requests<2.19 starlette>0.13.2,<0.14.2 urllib3<1.23
+pydantic<1.9.1 pyparsing<2.2.1 python-dateutil<2.7 pytz<2018.4 requests<2.19 starlette>0.13.2,<0.14.2 urllib3<1.23
 werkzeug<0.15.5 pydantic<1.10.17;python_version>='3.12' setuptools<66.1;python_version>='3.12'
 six<1.16;python_version>='3.12' urllib3<1.26.5;python_version>='3.12' bleach<3.2 py<1.11
 """

@@ -98,6 +98,7 @@ def test_deploy_says_if_the_model_failed_on_all_synthetic_inputs(idunno: Termina
     rejected = f"made-up queries cannot be run: {BatchRejected(1, 'KeyError: w8')}"
     for why, samples, told in (
         (rejected, {"city": "Oslo"}, "usual for a model of categories or ids (KeyError: w8)"),
+        (rejected.replace("KeyError", "NotFittedError"), {"city": "Oslo"}, "may fail on every row (NotFittedError"),
         (rejected, {}, "may fail on every row (KeyError: w8)"),
         (
             "made-up queries cannot be run: its process died",

@@ -75,9 +75,9 @@ def required(found, **variables):
 @pytest.mark.parametrize("files", locks(PYPI))
 def test_a_lock_gives_its_main_packages_with_extras_and_markers(tmp_path, files, encoding):
     found = packages(tmp_path, files, encoding)
-    assert required(found) == ["loop==1", "web==1"]
-    assert required(found, sys_platform="win32") == ["color==1", "loop==1", "web==1"]
-    assert found.machine_version == 8
+    assert required(found) == ["loop==1 --hash=sha256:ab", "web==1 --hash=sha256:ab"]
+    assert required(found, sys_platform="win32") == ["color==1", *required(found)]
+    assert found.machine_version == 9
 
 
 @pytest.mark.parametrize("files", locks(PRIVATE))
@@ -113,6 +113,10 @@ def test_a_package_from_elsewhere_is_never_taken_from_the_index(tmp_path, files)
     [
         ("requirements.txt", f"-i {PYPI}\nsklearn==0.0\npywin32==227\npickle", "scikit-learn"),
         ("requirements.txt", "six @ file:///C:/ci/six_1605187374963/work", "six"),
+        ("requirements.txt", "a==1  # in C:\\libs\\\nb==2\n# \\\nc\\\n==3", "a==1 b==2 c==3"),
+        ("requirements.txt", f"a\n./absent/b-1-py3-none-win_amd64.whl ; {WINDOWS} and python_version > '3'", "a"),
+        ("setup.cfg", "[options]\ninstall_requires =\n  a==1  # old\n  b; os_name == 'nt'", "a==1"),
+        ("pylock.prod.toml", entries("packages", f'index = "{PYPI}"', a=""), "a==1"),
         ("requirements/prod.txt", "a==1", "a==1"),
         ("pyproject.toml", 'project.dependencies = ["a[b]>1"]\ndependency-groups.dev = ["c"]', "a[b]>1"),
         ("pyproject.toml", '[tool.poetry.dependencies]\na = "^0.2.3"\nb = "~1.2"', "a<0.3,>=0.2.3 b<1.3,>=1.2"),
@@ -150,7 +154,9 @@ def test_a_folder_that_needs_no_discovery_keeps_its_packages_with_a_warning(tmp_
     found = packages(tmp_path, locks(PYPI)[0], is_discovered=False)
     assert (found.files, found.machine_version) == (files_in(tmp_path), 0)
     assert f"--requirements {tmp_path}/uv.lock" in found.notes[0]
-    assert "web==1" in required(packages(tmp_path, {}, is_discovered=False, requirements=tmp_path / "uv.lock"))
+    assert "web==1 --hash=sha256:ab" in required(
+        packages(tmp_path, {}, is_discovered=False, requirements=tmp_path / "uv.lock")
+    )
 
 
 def test_what_only_a_pickle_imports_is_added(tmp_path):
@@ -168,7 +174,9 @@ def test_an_empty_list_selects_the_nodes_packages(tmp_path):
         ("uv.lock", "<<<<<<< HEAD"),
         ("Pipfile.lock", "[]"),
         ("requirements.txt", "numpy 1 2"),
-        ("requirements.txt", f"--extra-index-url {PRIVATE}\nown"),
+        ("pylock.toml", 'lock-version = "2.0"\npackages = []'),
+        ("uv.lock", "version = 2"),
+        ("poetry.lock", 'metadata.lock-version = "3.0"'),
     ],
 )
 def test_an_unusable_list_is_refused_by_name(tmp_path, name, text):

@@ -1,0 +1,77 @@
+# How a worker installs the lines of a stored requirements.txt.
+#
+# Why: they are a comment in that file, because its content alone names an environment.
+from __future__ import annotations
+
+import platform
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
+from idunno.models.requirements import NAME, applies, directives
+
+_PREFIX: Final = "# idunno installs: "
+
+
+class Lock(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The lock file that the lines come from."""
+
+    name: str
+    pythons: tuple[str, ...] = ()  # specifiers, of which one must hold
+    environments: tuple[str, ...] = ()  # markers, of which one must hold
+    package_pythons: dict[str, str] = {}  # a specifier for each "NAME ; MARKER"
+    is_strict: bool = False  # its format forbids installing it where these do not hold
+    has_setuptools: bool = False  # its tool's environments have setuptools without locking it
+
+    def mismatch(self) -> str:
+        """Why the lock is not made for this Python or platform; "" if it is."""
+        here = f"but the worker has Python {platform.python_version()}"
+        if self.pythons and not any(map(_admits_this_python, self.pythons)):
+            return f"{self.name} is for Python {' or '.join(self.pythons)}, {here}"
+        if self.environments and not any(applies(f";{marker}") for marker in self.environments):
+            machine = f"{platform.system()} {platform.machine()}"
+            return f"{self.name} is for {some_of(self.environments, 3)}, {here} on {machine}"
+        for line, python in self.package_pythons.items():
+            if applies(line) and not _admits_this_python(python):
+                return f"{line.partition(' ;')[0]} in {self.name} is for Python {python}, {here}"
+        return ""
+
+
+class InstallOptions(msgspec.Struct, omit_defaults=True):
+    """What a project's list says besides its packages."""
+
+    lock: Lock | None = None
+    added: list[str] = []  # packages whose dependencies are not among the locked lines
+    private: list[str] = []  # packages that only their hashes tell from a namesake, so they never move
+    public_indexes: list[str] = []  # URLs, for messages
+    private_indexes: dict[str, str] = {}  # hosts by the fingerprints of URLs, which a worker's pip must have
+    pre: bool = False
+    no_index: bool = False
+    keeps_pins: bool = False  # also those of releases that are known to fail
+
+    @property
+    def machine_version(self) -> int:
+        """A worker of 0.5 ignores these options, and would store other wheels for good."""
+        return 9 if self.lock or self.private or self.private_indexes or self.pre or self.no_index else 8
+
+    def lines(self) -> list[str]:
+        return [] if self == InstallOptions() else [_PREFIX + msgspec.json.encode(self).decode()]
+
+
+def read_options(content: bytes) -> InstallOptions:
+    """From a requirements.txt. Raises InvalidArgument."""
+    try:
+        return msgspec.json.decode(next(directives(content, _PREFIX), "{}"), type=InstallOptions)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise InvalidArgument(f"the line `{_PREFIX}...` of {NAME} is damaged ({error}): delete it") from None
+
+
+def _admits_this_python(specifier: str) -> bool:
+    from packaging.specifiers import InvalidSpecifier, SpecifierSet
+
+    try:
+        return SpecifierSet(specifier).contains(platform.python_version().rstrip("+"), prereleases=True)
+    except InvalidSpecifier:  # the caller's message quotes it
+        return False
