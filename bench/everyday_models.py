@@ -92,7 +92,8 @@ class Contest:
             (folder / "model.toml").write_text("accelerate = false\n")
         for file in ("with_fastapi.py", "scorer.py") if web else ():
             shutil.copy(PEERS / file, folder)
-        flags = ("--web", "with_fastapi:app", "--env", "MODEL=saved") if web else ()
+        # --max-workers promises replicas, so that the app may use all cores, as the model does.
+        flags = ("--web", "with_fastapi:app", "--env", "MODEL=saved", "--max-workers", "2") if web else ()
         self.cluster.command("deploy", name, str(folder), *flags, timeout_s=600)
         url = f"http://{self.cluster.address('n1')}{f'/web/{name}' if web else ''}/models/{name}"
         yield name, Server(url, self.cluster.pid("n1"), self.body)

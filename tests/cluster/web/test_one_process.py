@@ -61,8 +61,13 @@ def state(address, name):
 
 
 def processes(cluster, name):
-    """Those that answer at the living nodes."""
-    addresses = [one["http"] for one in cluster.members() if one["name"] in cluster.living()]
+    """Those that answer at any node."""
+
+    def all_addresses():
+        known = [one["http"] for one in cluster.members()]
+        return known if all(known) else None
+
+    addresses = until(all_addresses, "the HTTP addresses of all nodes")
     with ThreadPoolExecutor(8) as pool:
         return set(pool.map(lambda address: state(address, name)["process"], addresses * 20))
 
