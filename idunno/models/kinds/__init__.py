@@ -73,6 +73,8 @@ class FoundModel:
     """What of the project the version lacks. Shown last, and in the error of a failed deploy."""
     other_pythons: Sequence[str] = ()
     """The warnings about a declared Python that is not this machine's."""
+    modules: Sequence[str] = ()
+    """Those that an app runs, with its script and the ones that it names in strings."""
     unused_env_file: Path | None = None
     app_commands: str = ""
     """The commands that would serve an app which this model ignores."""

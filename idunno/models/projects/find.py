@@ -227,7 +227,7 @@ def _finished(
     private = {file.name: "--env-file" for file in found.files if secret and file.path and file.path.samefile(secret)}
     files, notes = [file for file in found.files if file.name not in private], found.notes
     if runs_code:
-        packages = packages_of(root, entry["entry"], files, options, is_discovered=is_discovered)
+        packages = packages_of(root, entry["entry"], files, options, is_discovered=is_discovered, modules=found.modules)
         files, notes = packages.files, [*notes, *packages.notes]
         found = replace(found, machine_version=max(found.machine_version, packages.machine_version))
         private |= dict.fromkeys(packages.withheld, sending.CREDENTIALS)

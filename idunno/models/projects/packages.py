@@ -59,9 +59,16 @@ class Packages:
 
 
 def packages_of(
-    root: Path, entry: str, files: Sequence[ModelFile], options: ProjectOptions, *, is_discovered: bool
+    root: Path,
+    entry: str,
+    files: Sequence[ModelFile],
+    options: ProjectOptions,
+    *,
+    is_discovered: bool,
+    modules: Sequence[str] = (),
 ) -> Packages:
     """`root`: the deployed folder or file. `entry`: the file of its app or model, or "".
+    `modules`: more that it runs.
 
     Raises InvalidArgument, OSError."""
     named = {file.name: file for file in files}
@@ -110,7 +117,9 @@ def packages_of(
             unselected.supply(draft, set(map(name_of, needed)))
             draft.lines = merged(draft.lines, needed)
         if is_searched or (unselected.entries and entry in paths):
-            names = _imported(named, modules_of(paths, [entry]).values(), models, has_list=bool(source))
+            names = _imported(
+                named, modules_of(paths, [entry, *filter(paths.get, modules)]).values(), models, has_list=bool(source)
+            )
             unselected.supply(
                 draft, {IMPORTS.get(name, name_of(name)) for name in names if name in IMPORTS or "/" not in name}
             )

@@ -79,7 +79,8 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     files = sorted(sent.values(), key=lambda file: (file.name != app.file, not _MODEL.fullmatch(file.name)))
     files += sending.placeholders(folder, sent, code)
     version = 0 if app.expression else START_SINCE  # an earlier worker could not even import it
-    return FoundModel(WEB, files, notes, machine_version=version, left_out=left_out, warnings=lacks), launch
+    found = FoundModel(WEB, files, notes, machine_version=version, left_out=left_out, warnings=lacks, modules=modules)
+    return found, launch
 
 
 def _text_of(env_file: Path | None) -> str:

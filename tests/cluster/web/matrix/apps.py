@@ -171,7 +171,9 @@ APPS = {
     "plain-fastapi": script(FASTAPI, WEIGHTS, command=UVICORN, declared_in="Dockerfile"),
     # A script runs whole.
     "weights-in-main": script(FLASK, WEIGHTS, main(LOAD, RUN), declared_in="Dockerfile"),
-    "no-command": script(FLASK, WEIGHTS, main(LOAD, "app.run(port=PORT, debug=True, use_reloader=False)"), declared_in=""),
+    "no-command": script(
+        FLASK, WEIGHTS, main(LOAD, "app.run(port=PORT, debug=True, use_reloader=False)"), declared_in=""
+    ),
     "named-app": script(FLASK, WEIGHTS, main(LOAD, RUN), declared_in="", options={"web": "app:app"}),
     "block-not-run": script(FLASK, WEIGHTS, main(LOAD, RUN), command=GUNICORN),
     "clean-up-waits": script(FLASK, WEIGHTS, main(LOAD, f"try: {RUN}\nfinally: weights.clear()")),

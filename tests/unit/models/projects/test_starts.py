@@ -231,6 +231,7 @@ def test_djangos_settings_lead_to_its_database_and_its_apps_packages():
     found = find({f"site/{name}": text for name, text in files.items()})
     assert "site/db.sqlite3" in sent(found)
     assert launch_in(contents(found)[ENTRY]).directory == "site"
+    assert b"joblib" in contents(found)["requirements.txt"]
 
 
 @given(
