@@ -6,7 +6,6 @@ directly, without a server, which overstates the hook's share of a request.
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import io
 import multiprocessing
@@ -23,12 +22,12 @@ from idunno.features.refusals.runner.hooks import audit_hook
 from idunno.features.refusals.runner.reporter import Reporter
 from idunno.sandbox.child.restrictions import Restrictions
 
-ROUNDS = 15
+ROUNDS = 40
 BODY = b'{"a": 1}'
 ENVIRON = create_environ("/", method="POST", data=BODY, content_type="application/json")
 SCOPE = {"type": "http", "method": "POST", "path": "/", "query_string": b""}
 NESTED = {number: [1, {"a": "b"}] for number in range(20)}
-asgi, wsgi, loop = fastapi.FastAPI(), flask.Flask(__name__), asyncio.new_event_loop()
+asgi, wsgi = fastapi.FastAPI(), flask.Flask(__name__)
 wsgi.post("/")(lambda: flask.request.json)
 
 
@@ -42,7 +41,8 @@ async def exchange(message=None):
 
 
 def fastapi_request():
-    loop.run_until_complete(asgi(SCOPE | {"headers": [(b"content-type", b"application/json")]}, exchange, exchange))
+    """It never waits, so it needs no loop, whose start would raise audit events of its own."""
+    list(asgi(SCOPE | {"headers": [(b"content-type", b"application/json")]}, exchange, exchange).__await__())
 
 
 def flask_request():

@@ -72,7 +72,7 @@ from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
 from idunno.ipc.spawn import MODEL_NICE, STACK_SIGNAL, THREAD_VARIABLES
 from idunno.jobs.datasets.pieces import Scoring
-from idunno.models import model_toml
+from idunno.models import model_toml, objects
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import import_object, kind
@@ -226,7 +226,7 @@ class ModelRunner:
         _prepare(request)
         began_s = _unhindered_s()
         is_new = request.signature is None
-        own_defaults = PACKAGES in os.environ and (request.signature is None or request.signature.own_defaults)
+        own_defaults = PACKAGES in os.environ and _has_own_defaults(request)
         if own_defaults:
             keep_own_defaults(os.environ[PACKAGES])
         on_gpu = None if request.gpu is None else GpuLoad(request.gpu)
@@ -260,6 +260,13 @@ class ModelRunner:
         """Serve all later requests and jobs with this signature, and so with its policy."""
         if signature is not None:
             self._model = BatchedModel(self.model().inner, signature)
+
+
+def _has_own_defaults(request: Load) -> bool:
+    """An object from a notebook was fitted beside idunno's client, and so beside what is lent."""
+    if request.signature is not None:
+        return request.signature.own_defaults
+    return not Path(request.folder, objects.NAME).exists()
 
 
 def _where_it_recurs(error: IdunnoError) -> str:

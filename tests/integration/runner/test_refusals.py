@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from idunno.ipc.control import Load
 from idunno.ipc.refusals import REFUSALS_MAX
+from idunno.models import objects
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -169,7 +170,7 @@ async def test_files_that_have_changed_since_the_load_are_reported(tmp_path):
     assert "upload.pdf" in process.log[-1]
 
 
-async def test_a_lent_pyarrow_changes_the_strings_only_of_stored_versions(tmp_path):
+async def test_a_lent_pyarrow_changes_the_strings_only_of_stored_versions_and_fitted_objects(tmp_path):
     pandas = pytest.importorskip("pandas", "3")
     (own := tmp_path / "packages").mkdir()
     for name in ("pandas", "dateutil", "six.py"):
@@ -181,6 +182,9 @@ async def test_a_lent_pyarrow_changes_the_strings_only_of_stored_versions(tmp_pa
     stored = await after_load(
         tmp_path, code, environment=str(own), signature=replace(new.signature, own_defaults=False)
     )
+    (tmp_path / "m" / objects.NAME).write_text('{"container": "list", "form": "values"}')
+    assert (await after_load(tmp_path, code, environment=str(own))).log == ["1"]
+    (tmp_path / "m" / objects.NAME).unlink()
     (own / "pyarrow").symlink_to(Path(pandas.__file__).parents[1] / "pyarrow")
     listed = await after_load(tmp_path, code, environment=str(own))
     assert [one.log for one in (new, again, stored, listed)] == [["2"], ["2"], ["1"], ["1"]]
