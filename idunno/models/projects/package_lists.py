@@ -234,7 +234,7 @@ def setup_arguments(file: Path) -> dict[str, Any]:
             return {key.value: literal(value) or () for key, value in pairs if isinstance(key, ast.Constant)}
         return node.value if isinstance(node, ast.Constant) else None
 
-    found = {}
+    found: dict[str, Any] = {}
     for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
         if ast.unparse(call.func).endswith("setup") or any(one.arg == "install_requires" for one in call.keywords):
             found |= {one.arg: value for one in call.keywords if one.arg and (value := literal(one.value))}

@@ -14,8 +14,8 @@ from idunno.models.kinds.indexes import CUDA_NOTICE
 from idunno.worker.environments.environments import Progress
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, worker
+from tests.support.samples.package_lists import PYPI, packages
 from tests.support.samples.wheels import wheel
-from tests.unit.models.projects.test_packages import PYPI, packages
 
 pytestmark = pytest.mark.slow
 

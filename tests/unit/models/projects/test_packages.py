@@ -8,12 +8,10 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.files import files_in
-from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.packages import packages_of
-from idunno.models.requirements import CONSTRAINT, RELAX, applies, read_mode, read_requirements
+from idunno.models.requirements import RELAX, read_mode, read_requirements
 from idunno.runner.old_pickles import missing_state
+from tests.support.samples.package_lists import PRIVATE, PYPI, entries, packages, required, stored
 
-PYPI, PRIVATE = "https://pypi.org/simple", "https://me:token@packages.example/simple"
 WINDOWS = "sys_platform == 'win32'"
 POETRY = """[tool.poetry.dependencies]
 python = "^3.9"
@@ -21,12 +19,6 @@ web = {version = "1", extras = ["fast"]}
 [tool.poetry.group.dev.dependencies]
 lint = "*"
 """
-
-
-def entries(table, shared="", **packages):
-    return "".join(
-        f'[[{table}]]\nname = "{name}"\nversion = "1"\n{shared}\n{rest}\n' for name, rest in packages.items()
-    )
 
 
 def locks(index):
@@ -52,23 +44,6 @@ def locks(index):
         {"poetry.lock": entries("package", poetry, web=main, loop=main, color=marked, lint='groups = ["dev"]')},
         {"Pipfile.lock": json.dumps({"_meta": {"sources": [{"name": "pypi", "url": index}]}, **pipenv})},
     ]
-
-
-def packages(root, files, encoding="utf-8", is_discovered=True, **options):
-    for name, text in {"app.py": "", **files}.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(text, "utf-8" if name.endswith(".py") else encoding, newline="\r\n")
-    return packages_of(root, "app.py", files_in(root), ProjectOptions(**options), is_discovered=is_discovered)
-
-
-def stored(found):
-    file = next(file for file in found.files if file.name == "requirements.txt")
-    return file.path.read_bytes() if file.path else file.content
-
-
-def required(found, **variables):
-    lines = [line for line in read_requirements(stored(found)) if not line.startswith(CONSTRAINT)]
-    return sorted(line.partition(";")[0].strip() for line in lines if applies(line, **variables))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -15,7 +15,7 @@ from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.requirements import FIT, read_mode
-from tests.unit.models.projects.test_packages import PYPI, entries, packages, required, stored
+from tests.support.samples.package_lists import PYPI, entries, packages, required, stored
 
 TORCH = "https://download.pytorch.org/whl"
 STANDARD = """project = {name = "own", dependencies = ["a==1"], optional-dependencies.Very_Fast = ["fast==1"]}
