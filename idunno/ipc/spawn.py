@@ -22,6 +22,9 @@ MODEL_NICE: Final = 5
 THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
 """Libraries read these when they are imported. Without them each model would take all cores."""
 INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
+HASH_SEED: Final = {"PYTHONHASHSEED": "0"}
+"""For processes of models, so that a set of strings has one order in all of them. It is the same
+for all versions, because a spare starts before its model is known."""
 VARIABLES: Final = {
     # numpy's own thread pool would cost each process a stack per core: the runtime has its own.
     # OpenBLAS also cannot be kept from spinning.

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from idunno.base.errors import DeadlineExceeded, ModelFailed, Unavailable, from_code
-from idunno.ipc.spawn import THREAD_VARIABLES, VARIABLES, ending
+from idunno.ipc.spawn import HASH_SEED, THREAD_VARIABLES, VARIABLES, ending
 from idunno.local.messages import Failed, Load, Loaded, Message, Run, RunResult, Working, receive, send
 from idunno.models import model_toml
 from idunno.models.signature import Signature
@@ -79,7 +79,7 @@ class _Child:
                 stdin=subprocess.DEVNULL,
                 stdout=2,  # the parent's may be a protocol, or its result
                 pass_fds=(theirs.fileno(), lifeline),
-                env={**VARIABLES, **os.environ, **own},
+                env={**VARIABLES, **HASH_SEED, **os.environ, **own},
                 start_new_session=True,  # Ctrl-C is for the parent
             )
         finally:

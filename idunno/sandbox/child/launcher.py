@@ -1,4 +1,4 @@
-# Starts every process for a model, an installer or a training job: `python -I -S launcher.py MODULE
+# Starts every process for a model, an installer or a training job: `python -P -S launcher.py MODULE
 # PLAN ARGUMENT...` sandboxes itself, and calls the module's `main`.
 #
 # Rule 1: the interpreter is the node's own. An environment has none, because a wheel could replace

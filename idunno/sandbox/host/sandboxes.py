@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from idunno.ipc.spawn import INHERITED, VARIABLES
+from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
 from idunno.models.hosted.devices import Gpu
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.packages import LIBRARIES
@@ -219,6 +219,7 @@ class Sandboxes:
             file_bytes_max=2 * limits.disk_bytes,  # the monitor acts first, with a better message
             listens=listens,
         )
+        given = {name: value for name, value in (variables or {}).items() if not name.startswith("PYTHON")}
         # Without the last, joblib warns at each start that it cannot have more processes.
         overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}
         if gpu is not None:
@@ -239,12 +240,13 @@ class Sandboxes:
                 overrides["LD_LIBRARY_PATH"] = f"{libraries}:{inherited_path}" if inherited_path else libraries
             transport, pipes = await loop.subprocess_exec(
                 lambda: Pipes(loop),
-                *(sys.executable, "-I", "-S", "-u", launcher.__file__, module, json.dumps(plan), *arguments),
+                # Not -I, which ignores the hash seed. Python gets no other variable of its own.
+                *(sys.executable, "-P", "-s", "-S", "-u", launcher.__file__, module, json.dumps(plan), *arguments),
                 pass_fds=inherited,
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
-                env={**self._variables, **VARIABLES, **overrides, **(variables or {})},
+                env={**self._variables, **VARIABLES, **overrides, **given, **HASH_SEED},
                 cwd=own,
                 start_new_session=True,
             )
