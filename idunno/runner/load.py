@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.models import model_toml
 from idunno.models.hosted.execution import ModelPart
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import entry_of, import_object, kind, models_in_use, settings_of
 from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.launch import Start, launch_of
-from idunno.models.kinds.releases import mismatches
 from idunno.models.kinds.usage import files_below
 from idunno.models.signature import Signature
 from idunno.models.starts import pythons
@@ -33,6 +33,7 @@ from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.patching import hooks
 from idunno.runner.signatures.example import example_of, with_example
 from idunno.runner.signatures.inferred import infer_signature
+from idunno.runner.signatures.releases import ReleaseWatch
 
 ACCELERATOR: Final = "idunno.runtimes.in_place.accelerator:Accelerator"
 OnParts: TypeAlias = Callable[[list[ModelPart]], None]
@@ -65,17 +66,19 @@ def load_model(
     )
     if signature is not None or not model_kind.runs_code:
         return BatchedModel(*_load(model_kind, setup, on_parts))
-    different = tuple(mismatches(models_in_use(model_kind, files_below(path), os.path.relpath(entry, path))))
+    files = files_below(path)
+    releases = ReleaseWatch(files, models_in_use(model_kind, files, os.path.relpath(entry, path)))
     start = launch_of(path).start or Start()
     other_pythons = pythons.unmet(start.pythons)
     try:
         model, signature = _load(model_kind, setup, on_parts)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so
-        causes = [*(one for one in different if one not in str(error)), *relaxed.hints(path, str(error))]
+        causes = [*(one for one in releases.finish() if one not in str(error)), *relaxed.hints(path, str(error))]
         causes += other_pythons
         if not causes:
             raise
         raise ModelFailed("; ".join([str(error), *causes])) from error.__cause__
+    different = releases.finish(may_load_later=runtime == WEB)
     warnings = (*signature.warnings, *relaxed.changes(path))
     signature = replace(signature, differences=(*other_pythons, *start.differences))
     return BatchedModel(model, replace(signature, mismatches=different, warnings=warnings))

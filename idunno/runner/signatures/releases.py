@@ -1,0 +1,38 @@
+"""Finds the files that a new version loads with another release than the one that saved them."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from idunno.models.kinds.releases import mismatches
+from idunno.models.kinds.usage import is_model_file
+
+
+class ReleaseWatch:
+    """The model files in use: those that the code is seen to name, and those that it opens from now
+    on, perhaps by a path from its settings."""
+
+    def __init__(self, files: Mapping[str, Path], named: Mapping[str, Path]) -> None:
+        self._used = dict(named)
+        self._others = {name: path for name, path in files.items() if name not in named and is_model_file(path)}
+        self._watched: dict[str, str] = {}  # names by real path
+        # An audit hook cannot be removed, and slows the process. So few models get this one.
+        if any(mismatches(self._others)):
+            self._watched = {os.path.realpath(path): name for name, path in self._others.items()}
+            sys.addaudithook(self._on_event)
+
+    def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event != "open" or not self._watched or isinstance(arguments[0], int):
+            return
+        if name := self._watched.get(os.path.realpath(os.fsdecode(arguments[0]))):
+            self._used[name] = self._others[name]
+
+    def finish(self, *, may_load_later: bool = False) -> tuple[str, ...]:
+        """Stop watching, and describe each mismatch. `may_load_later`: if no file is in use yet, a
+        request may load any of them, as Django imports its views only then."""
+        self._watched = {}
+        return tuple(mismatches(self._others if may_load_later and not self._used else self._used))
