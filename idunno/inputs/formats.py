@@ -25,6 +25,7 @@ from idunno.inputs.arrays import numpy_files
 from idunno.inputs.arrays.blocks import BlockReader
 from idunno.inputs.common import decompression
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
+from idunno.inputs.common.fields import as_spelled_in
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import NoRows, Origin, Reader, base_of
 from idunno.inputs.common.values import as_read
@@ -181,7 +182,8 @@ def _origin_of(reader: Reader) -> Origin | None:
 
 def _typed(source: _Input, table: Reader, names: Sequence[str]) -> Reader:
     """A text file or a sheet, whose strings may be numbers, for a model that takes any columns."""
-    signature, verbatim = source.signature, category_columns(source.signature, names)
+    signature = as_spelled_in(names, source.signature)
+    verbatim = category_columns(signature, names)
     is_pandas = signature.typed and takes_frame(signature)
     markers = PANDAS_MARKERS if signature.training is None else MISSING_MARKERS  # code may look for \N itself
     reading = Reading(not signature.stepwise, markers if is_pandas else (), is_pandas, verbatim)

@@ -15,7 +15,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.models.columns import listed
 from idunno.models.parameters import CONTRIBUTIONS
-from idunno.models.signature import IMAGE, TEXT, Signature, takes_frame, takes_raw
+from idunno.models.signature import IMAGE, TEXT, Signature, declared_columns, takes_frame, takes_raw
 
 WRAPPERS: Final = ("instances", "inputs", "data", "rows", "records", "dataframe_records", "dataframe_split")
 """The keys that wrap rows in TensorFlow Serving, MLflow, pandas and others."""
@@ -147,7 +147,7 @@ def _data_names(signature: Signature | None, row: Collection[str] | None) -> set
     names = [name for spec in signature.inputs for name in (spec.name, *spec.columns)]
     if signature.kind == "encoder" and row is not None and prompt_may_be_text(signature, row):
         names.append("prompt")
-    return {str(name).casefold() for name in (*names, *(column.name for column in signature.schema))}
+    return {str(name).casefold() for name in (*names, *(column.name for column in declared_columns(signature)))}
 
 
 def prompt_may_be_text(signature: Signature, row: Collection[str]) -> bool:

@@ -192,6 +192,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     processes: int = 0  # the most on a worker, from model.toml; 0: as many as fill its cores
     variables: tuple[str, ...] = ()  # the names of its environment variables that are not secret
     in_place: bool = False  # its process compiles single estimators, whichever code calls them
+    unions: tuple[Column, ...] = ()  # a row's fields of several types, which `schema` lacks; readers infer the type
     own_defaults: bool = False  # its libraries do not prefer lent packages; False: stored by a release where they did
     threads: int = 0  # for a web app's handlers, from model.toml; 0: as its command says
     differences: tuple[str, ...] = ()  # what a web app's project declares, and idunno does not apply
@@ -279,6 +280,11 @@ def row_size(spec: TensorSpec) -> int | None:
 def declares_tensors(kind: str) -> bool:
     """Whether model files of this kind fix their inputs' types and shapes, and take only those."""
     return kind in _TENSOR_KINDS
+
+
+def declared_columns(signature: Signature) -> tuple[Column, ...]:
+    """The columns or fields that a model of any rows asks for by name."""
+    return signature.schema + signature.unions
 
 
 def takes_raw(signature: Signature) -> bool:

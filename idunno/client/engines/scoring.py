@@ -31,8 +31,9 @@ from idunno.client.serving.tables import MemoryTable, partition_of, table_of, wr
 from idunno.formats.comparison import fails_spot_check
 from idunno.formats.values import count_of
 from idunno.inputs.common.column_matching import column_spec, fold_name
+from idunno.inputs.common.fields import as_spelled_in
 from idunno.models.columns import listed
-from idunno.models.signature import COMPILED, IMAGE, takes_files
+from idunno.models.signature import COMPILED, IMAGE, declared_columns, takes_files
 
 PIECE_S: Final = 1.0
 FIRST_ROWS: Final = 16
@@ -61,7 +62,8 @@ def inputs_of(plan: Plan, partition: MemoryTable) -> Any:
     """What the model gets: as in a job, a kept column only if it names it."""
     signature = plan.signature
     named = {fold_name(name) for name in (*model_columns(plan), *(spec.name for spec in signature.inputs))}
-    named |= {fold_name(str(column.name)) for column in signature.schema}
+    spelled = as_spelled_in(list(map(str, partition.labels)), signature)
+    named |= {fold_name(str(column.name)) for column in declared_columns(spelled)}
     names = [name for name in partition.labels if name not in plan.chosen.keep or fold_name(name) in named]
     if not names:
         raise InvalidArgument("all columns are kept, so none is left for the model: use keep_all=True")

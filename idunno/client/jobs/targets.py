@@ -15,7 +15,7 @@ from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.signatures import stored_signature
 from idunno.jobs.pipeline import Pipeline, Step, params_by_step
 from idunno.models import parameters
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, declared_columns
 from idunno.scheduler.api.calls import (
     GET_MODEL,
     MODELS,
@@ -46,7 +46,7 @@ class JobTarget(NamedTuple):
         signature = await self.signature()
         for other in await self._signatures(self.pipeline.readers[1:] if self.pipeline else ()):
             signature = signature and replace(
-                signature, inputs=signature.inputs + other.inputs, schema=signature.schema + other.schema
+                signature, inputs=signature.inputs + other.inputs, schema=signature.schema + declared_columns(other)
             )
         return signature
 

@@ -202,16 +202,16 @@ def _fold_case(name: str) -> str:
     return name.casefold() if name.isascii() else normalize("NFC", name.casefold())
 
 
-def _match_names(header: Sequence[str], want: ColumnSpec) -> tuple[int, ...]:
-    """Match exactly, then ignoring case and separators, then without a unit that one side lacks."""
+def possible_columns(header: Sequence[str], names: Sequence[str]) -> dict[str, list[int]]:
+    """For each name, the positions of the columns that match it: exactly, or else ignoring case and
+    separators, or else without a unit that one side lacks."""
     exact = _index_by(with_unnamed(header), str)
-    if all(len(exact.get(name, ())) == 1 for name in want.names):  # as usual; an engine asks for each batch
-        return tuple(exact[name][0] for name in want.names)
+    if all(name in exact for name in names):  # as usual; an engine asks for each batch
+        return {name: exact[name] for name in names}
     exported, folded, bare = (_index_by(header, key) for key in (_onnx_name, fold_name, bare_name))
-    required, required_bare = (Counter(map(key, want.names)) for key in (fold_name, bare_name))
-    indices: list[int] = []
-    missing: list[str] = []
-    for name in want.names:
+    required, required_bare = (Counter(map(key, names)) for key in (fold_name, bare_name))
+    possible = {}
+    for name in names:
         found = (
             exact.get(name)
             or exported.get(name)
@@ -220,6 +220,17 @@ def _match_names(header: Sequence[str], want: ColumnSpec) -> tuple[int, ...]:
         if not found and required_bare[bare_name(name)] == 1:
             has_unit = _BRACKETS.search(name) is not None
             found = [i for i in bare.get(bare_name(name), ()) if not (has_unit and _BRACKETS.search(header[i]))]
+        possible[name] = found or []
+    return possible
+
+
+def _match_names(header: Sequence[str], want: ColumnSpec) -> tuple[int, ...]:
+    """The one column for each of the model's names. Raises InvalidArgument."""
+    possible = possible_columns(header, want.names)
+    indices: list[int] = []
+    missing: list[str] = []
+    for name in want.names:
+        found = possible[name]
         if not found:
             missing.append(name)
         elif len(found) > 1:

@@ -23,12 +23,13 @@ from idunno.inputs.common.column_matching import (
     fold_name,
     match_columns,
 )
+from idunno.inputs.common.fields import as_spelled_in
 from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.shapes import is_one_row, shape_of
 from idunno.inputs.tables.kept import kept_columns, of_values
 from idunno.models.columns import listed
 from idunno.models.envelopes import WRAPPERS
-from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_frame, takes_raw
+from idunno.models.signature import IMAGE, Signature, TensorSpec, declared_columns, row_size, takes_frame, takes_raw
 
 SIBLING_KEYS: Final = frozenset(
     ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
@@ -78,7 +79,8 @@ class Objects:
         self.keys: tuple[str, ...] = self._inputs
         """The fields that the model gets, in its order."""
         if self._is_raw:
-            declared = {column.name for column in signature.schema}
+            spelled = as_spelled_in(self._fields, signature) if self.kept else signature
+            declared = {column.name for column in declared_columns(spelled)}
             self._dropped = frozenset(() if want.keep_all or want.names else self.kept) - declared
             self._chosen = want.names[0] if want.is_chosen else ""
             self.keys = tuple(name for name in self._fields if name not in self._dropped)

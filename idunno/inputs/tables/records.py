@@ -17,12 +17,13 @@ from idunno.inputs.common.column_matching import (
     match_columns,
     with_unnamed,
 )
+from idunno.inputs.common.fields import as_spelled_in
 from idunno.inputs.common.rows import HEAD_ROWS, NoRows
 from idunno.inputs.tables.delimited import decode_sample
 from idunno.inputs.tables.layout import TITLES_MAX, Record, find_any_header, given_header, is_blank, names_of
 from idunno.inputs.tables.schemas import is_text
 from idunno.models.columns import listed
-from idunno.models.signature import BYTES, DATETIME, TEXT, Signature
+from idunno.models.signature import BYTES, DATETIME, TEXT, Signature, declared_columns
 
 HEAD_BYTES: Final = 1024 * 1024
 
@@ -48,6 +49,7 @@ def infer_columns(records: Sequence[Record], want: ColumnSpec, signature: Signat
     if header is not None:
         if len(header) < width:  # R omits the index's name, or the rows end in a separator
             header = [*header, ""] if all(is_blank(record[-1:]) for record in body) else ["", *header]
+        signature = as_spelled_in(header, signature)
         indices = match_columns(header, want).indices if names else _used(header, body, want, signature)
         names = names or tuple(with_unnamed(header)[index] for index in indices)
         if len(set(names)) < len(names):
@@ -74,7 +76,7 @@ def category_columns(signature: Signature, names: Sequence[str]) -> frozenset[st
 
 def _used(header: Sequence[str], body: Sequence[Record], want: ColumnSpec, signature: Signature) -> tuple[int, ...]:
     """All columns but an index, kept ones, and those with neither a name nor a value."""
-    declared = {column.name for column in signature.schema}
+    declared = {column.name for column in declared_columns(signature)}
     kept = {index for index in (find_column(header, name) for name in want.keep) if header[index] not in declared}
     unused = kept | ({0} if is_index(header[0]) and len(header) > 1 else set())
     filled = (i for i, name in enumerate(header) if name or not all(is_blank(record[i : i + 1]) for record in body))

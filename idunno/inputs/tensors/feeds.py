@@ -21,6 +21,7 @@ import numpy as np
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common import values
 from idunno.inputs.common.cells import BOOLEANS, keeps_strings, map_distinct
+from idunno.inputs.common.fields import with_field_names
 from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, EncodedImage, Origin, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import preprocess
@@ -96,8 +97,10 @@ def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, B
         groups, bad = [Group(good, dict(rows.arrays), {})] if good else [], rows.bad
     elif takes_raw(signature):
         items = rows.rows if isinstance(rows, Table) else rows
+        if signature.schema or signature.unions:
+            items = with_field_names(items, signature, chunk.origin)
         if (signature.route or signature.validated) and chunk.origin is not None:
-            items = raw_inputs.as_bodies(items, signature.schema)
+            items = raw_inputs.as_bodies(items, signature)
         indices, array, bad = raw_inputs.read(items, signature)
         groups = [Group(indices, {signature.inputs[0].name: array}, {})] if indices else []
     else:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -16,7 +16,7 @@ import numpy as np
 from idunno.inputs.common.rows import Array, Bad, EncodedImage
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.decoding import decode
-from idunno.models.signature import IMAGE, JSON, TEXT, Column, Signature
+from idunno.models.signature import IMAGE, JSON, TEXT, Signature, declared_columns
 
 NEEDS_COLUMN: Final = "is a row of a table, and the model takes images: name their column with --column"
 PIXELS_KEPT: Final = 32_000_000
@@ -39,9 +39,9 @@ def read(rows: Iterable[object], signature: Signature) -> tuple[list[int], Array
     return list(good), np.fromiter(good.values(), object, len(good)), bad
 
 
-def as_bodies(rows: Iterable[object], schema: Sequence[Column]) -> Iterator[object]:
+def as_bodies(rows: Iterable[object], signature: Signature) -> Iterator[object]:
     """The rows of a table as a web app's callers would write them, by the app's schema."""
-    declared = {column.name: column for column in schema}
+    declared = {column.name: column for column in declared_columns(signature)}
     for row in rows:
         if not isinstance(row, dict):
             yield row

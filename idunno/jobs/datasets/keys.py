@@ -17,7 +17,7 @@ from idunno.jobs.datasets.inputs import Inputs
 from idunno.jobs.datasets.manifest import Manifest, Part
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.columns import listed
-from idunno.models.signature import TEXT, Signature
+from idunno.models.signature import TEXT, Signature, declared_columns
 
 NULL: Final = "NULL"
 """DuckDB's folder for missing values."""
@@ -91,7 +91,7 @@ def named_columns(spec: DatasetSpec, signatures: Iterable[Signature | None]) -> 
     for signature in filter(None, signatures):
         types |= {name: one.type for one in signature.inputs for name in one.columns or (one.name,)}
         types |= dict.fromkeys(signature.training.categories if signature.training else (), TEXT)
-        types |= {column.name: column.type for column in signature.schema}
+        types |= {column.name: column.type for column in declared_columns(signature)}
     others = {TEXT: "string", "bool": "bool"}
     return {
         folded(str(name)): NUMBER if kind.startswith(("int", "uint", "float")) else others.get(kind, "")

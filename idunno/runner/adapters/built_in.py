@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from idunno.inputs.common.rows import Origin
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import SlotReport
-from idunno.models.signature import TensorSpec, Training
+from idunno.models.signature import Column, TensorSpec, Training
 from idunno.runner.interface.contributions import NO_EXPLAINER, Explainer
 from idunno.runner.interface.web import WebApp
 
@@ -41,6 +41,7 @@ class BuiltInPredictor(Predictor):
     applies_missing: bool = False  # the number in model.toml
     applies_offset: bool = False
     validated: Sequence[str] = ()  # as in Signature
+    unions: Sequence[Column] = ()  # as in Signature
     slots: Callable[[], SlotReport] | None = None
     """Of a chat model: reports which prompts it has cached."""
     web: WebApp | None = None

@@ -86,7 +86,7 @@ def signature_for(kind: str, predictor: BuiltInPredictor, files: Mapping[str, by
     outputs = tuple(predictor.outputs) or outputs or (ANY_OUTPUT,)
     made = replace(made, inputs=tuple(specs if whole else inputs), outputs=outputs, sources=sources)
     made = replace(made, execution=predictor.execution, samples=dict(predictor.samples))
-    made = replace(made, schema=_schema(predictor, made, settings))
+    made = replace(made, schema=_schema(predictor, made, settings), unions=tuple(predictor.unions))
     if unknown := [name for name in settings.parameters if all(one.name != name for one in predictor.parameters)]:
         raise InvalidArgument(f"{model_toml.NAME}: parameters names {listed(unknown)}, which the model does not take")
     if settings.categories and predictor.restore is None:

@@ -26,6 +26,7 @@ from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.model import CallContext, handler_of
 from idunno.runner.jobs import api_lines, verdicts
+from idunno.runner.jobs.field_notes import unfilled_fields
 from idunno.runner.jobs.sources import InThread, Sources, read_chunks, row_width
 
 COUNT_S: Final = 3.0
@@ -89,9 +90,14 @@ def plan_source(
         chunks: list[Chunk] = in_thread(lambda: [one for rows in spans for one in read_chunks(source, rows, Budget())])
         return chunks
 
-    def head() -> Iterator[Group]:
-        yield from feeds(in_thread(lambda: source.read(0, _head(model, count).stop, Budget())), signature)[0]
+    def read_head() -> Chunk:
+        chunk: Chunk = in_thread(lambda: source.read(0, _head(model, count).stop, Budget()))
+        return chunk
 
+    def head() -> Iterator[Group]:
+        yield from feeds(read_head(), signature)[0]
+
+    unfilled = unfilled_fields(signature, chosen, read_head)
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
     is_part = request.is_part or request.split is not None
@@ -110,7 +116,9 @@ def plan_source(
         apart = "the model seems to sort its rows and reset their index, so outputs are not in the input's order"
         if chosen.keeps_columns:
             raise InvalidArgument(f"{apart}: keep the index in its code, or keep no columns")
-    note = one_line("; ".join(filter(None, (source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX)
+    note = one_line(
+        "; ".join(filter(None, (unfilled, source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX
+    )
     width = row_width(plan, signature)
     whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
     return RowCount(

@@ -37,6 +37,7 @@ from idunno.runner.interface.model import (
 )
 from idunno.runner.jobs import api_lines, verdicts
 from idunno.runner.jobs.chunks import run_chunk
+from idunno.runner.jobs.field_notes import ConstantOutput
 from idunno.runner.jobs.model_notes import noting
 from idunno.runner.jobs.sources import InThread, Skipping, Sources, read_chunk, read_chunks, row_width
 from idunno.runner.jobs.tally import Tally, with_advice
@@ -95,6 +96,9 @@ class Task:
         params, contributions = parameters.for_model(model.signature, self._chosen.params)
         self._chunk_size = TaskChunkSize() if contributions else tasks.chunk_size  # they take far longer
         unit = Unit.ONE_CALL if self._plan.one_call else Unit.CHUNK
+        self._constant = ConstantOutput(observer)
+        if task.with_notes and model.signature.route:
+            observer = self._constant
         self.context = CallContext(
             model.signature,
             self._first_policy(),
@@ -136,6 +140,8 @@ class Task:
         is_suspect = tally.is_all_rejected and not (is_split or task.skipped)
         if tally.is_hopeless or tally.out_of_memory or (is_suspect and not self._takes_neighbour()):
             tally.check(() if signature.inputs[0].columns else self._chosen.keep)
+        if note := self._constant.note():
+            self.notes.add(note)
         result = TaskResult(
             tally.done, tally.errors, out.size, timing.record(), self._for_version, tally.out_of_memory, out.content
         )

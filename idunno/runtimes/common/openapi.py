@@ -50,6 +50,32 @@ def columns(schemas: dict[str, Any]) -> list[Column]:
     return [Column(name, TYPES[one["type"]], nullable=one["nullable"]) for name, one in typed.items()]
 
 
+def unions(schemas: dict[str, Any]) -> list[Column]:
+    """The fields that have several types, or any. A column's type is TEXT if the field takes no
+    numbers, JSON if it takes no text, and else ""."""
+    found = []
+    for name, schema in schemas.items():
+        if str(schema.get("type")) in TYPES:
+            continue
+        types = _types(schema)
+        if None in types or ("string" in types and types & {"integer", "number", "boolean"}):
+            kind = ""
+        else:
+            kind = TEXT if "string" in types else JSON
+        takes_anything = schema.keys().isdisjoint(("type", "anyOf", "oneOf", "enum"))
+        found.append(Column(name, kind, nullable=schema["nullable"] or "null" in types or takes_anything))
+    return found
+
+
+def _types(schema: Any) -> set[str | None]:
+    """The types that a schema allows. None stands for a choice that names none."""
+    found: set[str | None] = set()
+    for choice in schema.get("anyOf") or schema.get("oneOf") or [schema]:
+        named = choice.get("type")
+        found.update(named if isinstance(named, list) else [named])
+    return found
+
+
 def samples(schemas: dict[str, Any]) -> dict[str, Any]:
     """A valid value of each field that lists some."""
     return {name: one["enum"][0] for name, one in schemas.items() if one.get("enum")}

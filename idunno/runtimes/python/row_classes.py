@@ -50,7 +50,11 @@ def with_row_classes(found: Predictor, setup: Setup, inputs: Mapping[str, tuple[
         try:
             document = cls.model_json_schema() if hasattr(cls, "model_json_schema") else cls.schema()
             fields = openapi.properties(document, document)
-            parts |= {"schema": openapi.columns(fields), "samples": openapi.samples(fields)}
+            parts |= {
+                "schema": openapi.columns(fields),
+                "unions": openapi.unions(fields),
+                "samples": openapi.samples(fields),
+            }
         except Exception as error:  # noqa: BLE001 - a field of an arbitrary type has no schema
             warnings.append(f"{cls.__name__} has no JSON schema ({type(error).__name__}), so column types are inferred")
     return BuiltInPredictor(**parts, validated=validated, warnings=warnings)

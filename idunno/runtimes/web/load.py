@@ -27,6 +27,7 @@ def load(setup: Setup) -> Predictor:
         "values",
         independent="each row is a request of its own",
         schema=openapi.columns(fields),
+        unions=openapi.unions(fields),
         samples=openapi.samples(fields),
         warnings=warnings,
         web=host,

@@ -9,6 +9,7 @@ from typing import Final, Protocol, TypeAlias
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
+from idunno.base.text import NOTE_CHARACTERS_MAX, join_notes, one_line
 from idunno.ipc.control import RowCount, Sample, Sampled, Survey, TaskResult
 from idunno.jobs.cost import CALL_QUERIES, Cost, CostProbe
 from idunno.models import options, plans
@@ -16,6 +17,7 @@ from idunno.models.openai import GENERATING
 from idunno.models.signature import RULES, Signature
 from idunno.scheduler.core.common.messages import PlanDone
 from idunno.worker.core.task_groups import grouped_with
+from idunno.worker.tasks.first_outputs import note_on_outputs
 from idunno.worker.tasks.session import InputFile, ModelSession, open_session
 from idunno.worker.tasks.state import TaskState
 
@@ -89,7 +91,19 @@ class OneModel:
                         probe.record(rows, result.timing.sum_us, result.size)
                     host.cost.probed_rows = rows_max
                 host.cost.start_from(probe)
+            if host.signature is not None and host.signature.route:
+                count = await self._with_note_on_outputs(session, file, count, fetch)
         return plan_report(self._state, count, host.cost.estimate, host.cost.row_bytes)
+
+    async def _with_note_on_outputs(
+        self, session: ModelSession, file: InputFile, count: RowCount, fetch: FetchRows
+    ) -> RowCount:
+        async def run(rows: range) -> TaskResult:
+            await fetch(count, rows)
+            return await session.time(replace(file.request(count, rows, self._out_path), with_notes=True))
+
+        note = await note_on_outputs(run, count.queries, self._host.cost.task_us)
+        return replace(count, note=one_line(join_notes(count.note, note), characters_max=NOTE_CHARACTERS_MAX))
 
     async def sample(self, request: Sample) -> Sampled:
         async with self._state.slot(self._host), self._session(request.spec.per_file) as session:

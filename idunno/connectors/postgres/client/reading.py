@@ -16,7 +16,7 @@ from idunno.connectors.postgres.core.sql import as_subquery, quoted
 from idunno.formats.writers import write_parquet
 from idunno.inputs.common.column_matching import bare_name, find_column
 from idunno.models.options import Options
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, declared_columns
 
 DRIVER_TYPE: Final = b"POSTGRESQL:type"
 ENUMS: Final = "SELECT typname FROM pg_catalog.pg_type WHERE typtype = 'e'"
@@ -76,7 +76,7 @@ def _names_in(signature: Signature | None) -> Iterator[str]:
     """The names by which a model asks for a column. It gets no other kept ones."""
     if signature is not None:
         yield from (name for spec in signature.inputs for name in spec.columns or (spec.name,))
-        yield from (str(column.name) for column in signature.schema)
+        yield from (str(column.name) for column in declared_columns(signature))
 
 
 def _checked(

@@ -63,12 +63,37 @@ def test_a_key_may_have_had_numbers_and_strings(fit):
 
 @pytest.mark.parametrize(
     ("row", "named"),
-    [({"zone": "9"}, "'9'"), ({"zone": ["7", "9"]}, "'9'"), ({"Zone": "7", "km": 1}, "Zone"), ({"id": 1}, "km, zone")],
+    [({"zone": "9"}, "'9'"), ({"zone": ["7", "9"]}, "'9'"), ({"id": 1}, "km, zone")],
 )
 def test_what_the_vectorizer_drops_gets_a_note(fit, row, named):
     served, own = fit(RIDES)
     assert served([row]) == own([row])
     assert named in served.note
+
+
+@pytest.mark.parametrize("header", [("Zone", "KM"), ("ZONE", "km (driven)")])
+def test_columns_are_matched_by_name_in_every_format(fit, tmp_path, header):
+    served, own = fit(RIDES)
+    table = pd.DataFrame(RIDES).set_axis(header, axis=1)
+    for kind, content in files_of(table).items():
+        for keep in ((), header):
+            assert served(content, kind, keep=keep) == own(RIDES), kind
+            assert not served.note
+    assert Process(served.child.model())(table.to_dict("records"))[0] == own(RIDES)
+    assert idunno.load(tmp_path / "given", keep=header).predict(table)["output"].tolist() == own(RIDES)
+
+
+def test_a_key_that_no_column_fills_is_named(fit):
+    served, _ = fit(RIDES)
+    served("zone,distance\n7,2\n100,3\n", "csv")
+    assert "km" in served.note
+
+
+def test_the_words_of_a_bag_are_not_respelled(fit):
+    served, own = fit([{word: 1} for word in ("apple", "pear", "plum", "fig", "lime")])
+    rows = [{"Apple": 1, "fig!": 2}]
+    assert served(rows) == own(rows)
+    assert "Apple" in served.note
 
 
 def test_text_in_place_of_a_number_is_an_error_of_its_row(fit):
