@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed, TooLarge
 from idunno.base.text import some_of
+from idunno.features.expect.client import variations
 from idunno.features.expect.client.inputs import Inputs, possible_inputs, request_of
-from idunno.features.expect.client.names import may_be_output
+from idunno.features.expect.client.names import is_id, may_be_output
 from idunno.features.expect.client.outcome import Outcome
-from idunno.features.expect.client.outputs import MissingOutput, ServedOutputs, comparisons
+from idunno.features.expect.client.outputs import ServedOutputs
+from idunno.features.expect.client.pairing import UnpairedColumn, comparisons, has_type_of, named_like
 from idunno.features.expect.client.table import ExpectedTable
+from idunno.features.expect.client.values import Place, changed_places
 from idunno.features.notebook.client.gate import Encode, Gate
 from idunno.inputs.common.column_matching import column_spec
-from idunno.models.signature import Signature
+from idunno.inputs.common.fields import as_spelled_in, fields_of
+from idunno.models.signature import Signature, takes_raw
 from idunno.scheduler.api.example_check import STEP_BYTES_MAX, STEP_S, ExampleAnswer
 
 REQUEST_ROWS: Final = 4_096
@@ -27,7 +31,41 @@ TRIAL_ROWS: Final = (1, 16, 256)
 """The sizes of the requests that show how many rows fit into one."""
 OUTPUT_BYTES_MAX: Final = 128 * 1024 * 1024
 """For the JSON of all outputs, which are in memory together."""
+EXTRA_S: Final = 10.0
+"""For sending rows alone, and again for finding unused columns. A user waits for the deploy."""
+ALONE_ROWS_MIN: Final = 8
 SEE_DOCS: Final = "see `idunno docs expected-outputs`"
+
+
+class _Way(NamedTuple):
+    """How rows were sent, in the words of a refusal."""
+
+    when: str = ""
+    advice: str = ""
+
+
+_AS_GIVEN: Final = _Way()
+_ALONE: Final = _Way(
+    " when sent alone",
+    '; use the categories and statistics of the training, not those of the batch, or set `batch = "request"` in '
+    "model.toml if rows belong together",
+)
+_REORDERED: Final = _Way(
+    " when the keys are in another order",
+    "; select columns by name, or list those of a DataFrame as `columns` in model.toml",
+)
+
+
+class _Trial(NamedTuple):
+    """The model's outputs for one choice of input columns."""
+
+    inputs: Inputs
+    request_rows: int
+    values: list[Any]
+    outcome: Outcome
+
+    def is_better_than(self, other: _Trial) -> bool:
+        return self.outcome.covers(other.outcome) and len(self.outcome.differing) < len(other.outcome.differing)
 
 
 class Expectation:
@@ -43,69 +81,163 @@ class Expectation:
             raise gate.refusal("it has no signature, so its outputs cannot be compared")
         if table.note:
             self._report(f"{table.name}: {table.note}")
+        run = _Run(gate, signature, table, self._encode)
         try:
-            outcome = await _Run(gate, signature, table, self._encode).best_outcome()
+            trial = await run.best_trial()
+            self._report(trial.outcome.columns_in_words())
+            self._refuse_differences(gate, trial.outcome)
+            if suspects := await run.suspect_inputs(trial):
+                self._report(
+                    f"warning: {table.name}: {some_of(suspects)} went to the model, but may be expected of it: to "
+                    f"compare a column, give it its output's name ({some_of([one.name for one in trial.outcome.unchecked])})"
+                )
+            if not signature.stepwise:  # its rows were alone already, and each may take minutes
+                await self._try_to_refute(gate, signature, trial)
         except InvalidArgument as error:
             raise InvalidArgument(
                 f"{gate.name} is refused, because it cannot be checked with {table.name}: {error}; {SEE_DOCS}"
             ) from None
-        count, columns, tolerance = len(table.rows), outcome.columns_in_words(), outcome.tolerance_in_words()
-        self._report(columns)
+        count = len(table.rows)
+        return f"reproduces {count:,} of {count:,} rows of {table.name}: {trial.outcome.tolerance_in_words()}"
+
+    async def _try_to_refute(self, gate: Gate, signature: Signature, trial: _Trial) -> None:
+        """Send the rows again as clients do. Raises what `check` raises."""
+        table = await gate.compute(variations.as_json, self.table, trial.inputs, signature)
+        done = []
+
+        async def compare(outputs: dict[int, Any], way: _Way) -> None:
+            values = [outputs.get(row, value) for row, value in enumerate(trial.values)]
+            if values != trial.values:
+                outcome = await gate.compute(_outcome, self.table, trial.inputs, values, signature)
+                self._refuse_differences(gate, outcome, way)
+
+        if signature.batching.is_specified and signature.batching.rows_interact:
+            done.append("no row was sent alone, since model.toml says that rows belong together")
+        else:
+            alone = await _Run(gate, signature, table, self._encode, _ALONE).outputs_alone(trial.inputs)
+            await compare(alone, _ALONE)
+            done.append(f"{len(alone):,} of its rows also agree when sent alone")
+        if len(trial.inputs.columns) > 1 and variations.is_positional(trial.inputs, signature):
+            done.append("the model takes its columns by position, so clients must keep their order")
+        elif len(trial.inputs.columns) > 1:
+            first_rows = range(trial.request_rows)
+            run = _Run(gate, signature, table, self._encode, _REORDERED)
+            for inputs in variations.other_orders(trial.inputs):
+                await compare(dict(enumerate(await run.outputs(inputs, first_rows, len(first_rows)))), _REORDERED)
+            done.append("the order of the keys does not matter")
+        self._report(f"{table.name}: {'; '.join(done)}")
+
+    def _refuse_differences(self, gate: Gate, outcome: Outcome, way: _Way = _AS_GIVEN) -> None:
         if not outcome.differing:
-            return f"reproduces {count:,} of {count:,} rows of {table.name}: {tolerance}"
+            return
         self._report(outcome.differences_in_words())
         raise gate.refusal(
-            f"{len(outcome.differing):,} of {count:,} rows of {table.name} differ, first "
-            f"{outcome.row_in_words(outcome.differing[0])}; it must give {tolerance}; {SEE_DOCS}"
+            f"{len(outcome.differing):,} of {len(self.table.rows):,} rows of {self.table.name} differ{way.when}, first "
+            f"{outcome.row_in_words(outcome.differing[0])}; it must give {outcome.tolerance_in_words()}{way.advice}; "
+            f"{SEE_DOCS}"
         )
 
 
+def _outcome(table: ExpectedTable, inputs: Inputs, values: list[Any], signature: Signature) -> Outcome:
+    """Raises InvalidArgument."""
+    served = ServedOutputs(values, signature)
+    compared = comparisons(table, [name for name in table.columns if name not in inputs.columns], served)
+    return Outcome(table, inputs.columns, compared, served.other_than([one.output for one in compared]))
+
+
 class _Run:
-    """One check, on the worker that waits at the gate."""
+    """The requests for one table, to the worker that waits at the gate."""
 
-    def __init__(self, gate: Gate, signature: Signature, table: ExpectedTable, encode: Encode) -> None:
+    def __init__(
+        self, gate: Gate, signature: Signature, table: ExpectedTable, encode: Encode, way: _Way = _AS_GIVEN
+    ) -> None:
         self._gate, self._signature, self._table, self._encode = gate, signature, table, encode
-        self._rows = range(len(table.rows))
+        self._rows, self._way = range(len(table.rows)), way
+        self._volatile: set[Place] | None = None  # the outputs that change by themselves, such as a request's id
 
-    async def best_outcome(self) -> Outcome:
+    async def best_trial(self) -> _Trial:
         """That of the first inputs that the model takes, unless others cover it and fit better."""
-        best: Outcome | None = None
+        best: _Trial | None = None
         errors = list[Exception]()
         for inputs in possible_inputs(self._table, self._signature):
             try:
-                outcome = await self._outcome(inputs)
+                trial = await self._trial(inputs)
             except (InvalidArgument, ModelFailed) as error:
-                if isinstance(error, MissingOutput) and best is None:  # it must not pass for an input
+                if isinstance(error, UnpairedColumn) and best is None:  # it must not pass for an input
                     raise
                 errors.append(error)
                 continue
-            if best is None or (outcome.covers(best) and len(outcome.differing) < len(best.differing)):
-                best = outcome
-            if not best.differing:
+            if best is None or trial.is_better_than(best):
+                best = trial
+            if not best.outcome.differing:
                 break
         if best is None:
             raise errors[0]
         return best
 
-    async def _outcome(self, inputs: Inputs) -> Outcome:
+    async def _trial(self, inputs: Inputs) -> _Trial:
         size = await self._request_rows(inputs)
-        values = await self._outputs(inputs, size)
-        served = await self._gate.compute(ServedOutputs, values, self._signature)
+        values = await self.outputs(inputs, self._rows, size)
         if not column_spec(self._signature).names:
             # A column named like an output is no input if the model answers alike without it.
-            unsure = [name for name in inputs.columns if served.has(name) or may_be_output(name)]
+            unsure = await self._gate.compute(self._named_like_outputs, inputs, values)
             for names in (unsure, *([name] for name in unsure)):
-                fewer = inputs.without(names)
-                if fewer.columns and fewer != inputs and await self._gives(fewer, size, values):
-                    inputs = fewer
-        spare = [name for name in self._table.columns if name not in inputs.columns]
-        return Outcome(self._table, inputs.columns, await self._gate.compute(comparisons, self._table, spare, served))
+                if await self._are_unused(names, inputs, size, values):
+                    inputs = inputs.without(names)
+        outcome = await self._gate.compute(_outcome, self._table, inputs, values, self._signature)
+        return _Trial(inputs, size, values, outcome)
 
-    async def _gives(self, inputs: Inputs, size: int, values: list[Any]) -> bool:
+    def _named_like_outputs(self, inputs: Inputs, values: list[Any]) -> list[str]:
+        served = ServedOutputs(values, self._signature)
+        return [
+            name
+            for name in inputs.columns
+            if served.has(name) or may_be_output(name) or named_like(self._table, name, served.fields)
+        ]
+
+    async def suspect_inputs(self, trial: _Trial) -> list[str]:
+        """The inputs that may hold an unchecked output: they have its type, and either a similar
+        name or no effect. Outputs are usually the last columns, so those are tried first."""
+        if column_spec(self._signature).names or not takes_raw(self._signature):
+            return []
+        suspects, deadline_s = [], time.monotonic() + EXTRA_S
+        fields = fields_of(as_spelled_in(trial.inputs.columns, self._signature))
+        unchecked = [one for one in trial.outcome.unchecked if one.name not in trial.inputs.columns]  # no echoes
+        for name in reversed(trial.inputs.columns):
+            if time.monotonic() > deadline_s:
+                break
+            cells = self._table.cells(name)
+            if is_id(name) or name in fields or not any(has_type_of(cells, one) for one in unchecked):
+                continue
+            is_similar = bool(named_like(self._table, name, unchecked))
+            if is_similar or await self._are_unused([name], trial.inputs, trial.request_rows, trial.values):
+                suspects.append(name)
+        return suspects
+
+    async def _are_unused(self, names: list[str], inputs: Inputs, size: int, values: list[Any]) -> bool:
+        """Whether the model, which gave `values`, answers alike without these columns."""
+        fewer = inputs.without(names)
+        if not fewer.columns or fewer == inputs:
+            return False
         try:
-            return await self._outputs(inputs, size) == values
+            changed = changed_places(values, await self.outputs(fewer, self._rows, size))
         except ModelFailed:
             return False
+        if not changed:
+            return True
+        if self._volatile is None:
+            self._volatile = changed_places(values, await self.outputs(inputs, self._rows, size))
+        return changed <= self._volatile
+
+    async def outputs_alone(self, inputs: Inputs) -> dict[int, Any]:
+        """By row: its output in a request of its own, for as many as there is time."""
+        rows = await self._gate.compute(variations.rows_to_send_alone, self._table, inputs)
+        found, deadline_s = dict[int, Any](), time.monotonic() + EXTRA_S
+        for row in rows:
+            (found[row],) = await self.outputs(inputs, range(row, row + 1), 1)
+            if len(found) >= ALONE_ROWS_MIN and time.monotonic() > deadline_s:
+                break
+        return found
 
     async def _request_rows(self, inputs: Inputs) -> int:
         """How many rows a request gets. As many as possible, because the type of a column may
@@ -124,9 +256,10 @@ class _Run:
                 break
         return size
 
-    async def _outputs(self, inputs: Inputs, size: int) -> list[Any]:
+    async def outputs(self, inputs: Inputs, wanted: range, size: int) -> list[Any]:
+        """Those of the `wanted` rows, in requests of up to `size`."""
         values, total_bytes, gate, name = list[Any](), 0, self._gate, self._table.name
-        while rows := self._rows[len(values) : len(values) + size]:
+        while rows := wanted[len(values) : len(values) + size]:
             answer = await self._answer(inputs, rows)
             if answer.is_too_large and len(rows) > 1:
                 size = len(rows) // 2
@@ -137,9 +270,10 @@ class _Run:
                     f"may have {gate.request_bytes_max:,} bytes, and its output {STEP_BYTES_MAX:,}"
                 )
             if answer.error:
+                which = f"rows {rows[0]} to {rows[-1]}" if len(rows) > 1 else f"row {rows[0]}"
                 raise gate.refusal(
-                    f"it fails on rows {rows[0]} to {rows[-1]} of {name}, with the inputs {some_of(inputs.columns)}: "
-                    f"{answer.error}"
+                    f"it fails on {which} of {name}{self._way.when}, with the inputs {some_of(inputs.columns)}: "
+                    f"{answer.error}{self._way.advice}"
                 )
             if (total_bytes := total_bytes + len(answer.outputs)) > OUTPUT_BYTES_MAX:
                 raise TooLarge(f"{gate.name} is refused, because its outputs are large: give at most {rows[0]:,} rows")

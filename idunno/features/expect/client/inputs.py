@@ -15,9 +15,10 @@ from idunno.features.expect.client.table import ExpectedTable
 from idunno.features.expect.client.values import parsed
 from idunno.features.notebook.client.gate import Encode
 from idunno.inputs.common.column_matching import column_spec, is_index, is_text_name, match_columns
+from idunno.inputs.common.fields import as_spelled_in
 from idunno.models.columns import listed
 from idunno.models.options import Options
-from idunno.models.signature import IMAGE, TEXT, Signature, takes_files, takes_frame, takes_raw
+from idunno.models.signature import IMAGE, TEXT, Signature, declared_columns, takes_files, takes_frame, takes_raw
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +78,8 @@ def _column_choices(every: list[str], columns: list[str], features: list[str], s
         choices = features, without_ids, columns, every[:-1]
         return [some[:width] for some in choices if len(some) >= width] or [columns]
     with_ids = [name for name in columns if not may_be_output(name)]
-    declared = [name for name in every if name in {column.name for column in signature.schema}]
+    fields = {column.name for column in declared_columns(as_spelled_in(every, signature))}
+    declared = [name for name in every if name in fields]
     as_request = [columns, with_ids] if takes_raw(signature) else []
     return [*as_request, features, without_ids, declared, features[:-1], every[:-1]]
 

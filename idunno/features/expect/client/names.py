@@ -16,6 +16,7 @@ _OF_CLASS: Final = re.compile(
 )
 _SURE: Final = re.compile(rf"(?:{_PREDICTED})(?:_(?:{_PREDICTED}|label|class|\d+))?|(?:.+_)?(?:{_PROBABILITY})(?:_.+)?")
 _ID: Final = re.compile(r"(.+_)?(id|uuid|key)|index|idx|level_\d|row|query")
+_TRUTH: Final = ("true", "truth", "actual", "observed", "target")
 RESULTS: Final = frozenset(("label", "class", "result"))
 """Names of a model's result, but also of an input or of the true label."""
 
@@ -47,7 +48,18 @@ def must_be_compared(name: str) -> bool:
 
 
 def may_be_output(name: str) -> bool:
-    return must_be_compared(name) or words(name) in RESULTS or class_of(name) is not None
+    return must_be_compared(name) or is_result(name) or class_of(name) is not None
+
+
+def is_result(name: str) -> bool:
+    return words(name) in RESULTS
+
+
+def resembles(column: str, output: str) -> bool:
+    """Whether one name has all words of the other, as final_risk and risk. Ids and true values
+    resemble no output."""
+    own, other = (set((unmarked(name) or words(name)).split("_")) for name in (column, output))
+    return (own <= other or other <= own) and own.isdisjoint(_TRUTH) and not is_id(column)
 
 
 def is_id(name: str) -> bool:

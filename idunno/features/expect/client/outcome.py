@@ -9,7 +9,7 @@ from typing import Any, Final
 from idunno.base.text import one_line, some_of
 from idunno.features.expect.client.names import is_id
 from idunno.features.expect.client.table import ExpectedTable
-from idunno.features.expect.client.values import Comparison
+from idunno.features.expect.client.values import Comparison, Output
 from idunno.scheduler.api.example_check import TOLERANCE
 
 ROWS_SHOWN: Final = 10
@@ -24,6 +24,7 @@ class Outcome:
     table: ExpectedTable
     inputs: tuple[str, ...]
     compared: list[Comparison]
+    unchecked: list[Output]  # the outputs that no column holds
 
     @cached_property
     def differing(self) -> list[int]:
@@ -42,9 +43,11 @@ class Outcome:
 
     def columns_in_words(self) -> str:
         pairs = [one.column if one.column == one.output else f"{one.column} with {one.output}" for one in self.compared]
+        unchecked = some_of([one.name for one in self.unchecked])
         return (
             f"{self.table.name}: the model got {some_of(self.inputs)}; compared {some_of(pairs, COLUMNS_SHOWN)}; "
             f"ignored {some_of(self.ignored, COLUMNS_SHOWN) or 'no column'}"
+            f"{unchecked and f'; no column checks {unchecked}'}"
         )
 
     def tolerance_in_words(self) -> str:

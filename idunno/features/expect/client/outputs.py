@@ -1,17 +1,14 @@
-"""Finds the output of a model that each column of the table stands for."""
+"""Finds the outputs of a model that a column of the table may stand for."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 
-from idunno.base.errors import InvalidArgument
 from idunno.features.expect.client import names
-from idunno.features.expect.client.table import ExpectedTable
-from idunno.features.expect.client.values import Comparison, Output, compare, decimals_of, largest, parsed, unwrapped
+from idunno.features.expect.client.values import Output, largest, parsed, unwrapped
 from idunno.formats import outputs
-from idunno.models.columns import listed
 from idunno.models.results import OUTPUT, column_labels
 from idunno.models.signature import Signature
 
@@ -19,10 +16,6 @@ LONG_VECTOR: Final = 32
 OF_LONG_VECTOR: Final = 1e-5
 """Of the largest value in an embedding or in logits, which have the errors of many layers."""
 _POSITION: Final = re.compile(r"(?:logits?|emb|embeddings?|vector|dim)?_?(\d+)")
-
-
-class MissingOutput(InvalidArgument):
-    """The table has an output that the model does not give."""
 
 
 class ServedOutputs:
@@ -39,12 +32,15 @@ class ServedOutputs:
         flat = zip(outputs.names(form, column_labels(signature)), outputs.arrays(form, values), owners, strict=True)
         self.columns = [Output(name, array.to_pylist(), part.is_label, part.margin) for name, array, part in flat]
         """As `infer` writes them."""
+        self.fields = [one for one in self.columns if not one.name.rpartition("_")[2].isdecimal()]
+        """Those that have a name, and not a position in a vector."""
+        self._owners = {one.name: part.name for one, part in zip(self.columns, owners, strict=True)}
         self._named = {names.words(one.name): one for one in (*self.columns, *self._parts)}
         self._label = self._named.get("label")
         scores = [part for part in self._parts if _is_scores(part)]
         scores = [part for part in scores if part.name in outputs.PROBABILITIES] or scores
         self._scores = scores[0] if len(scores) == 1 else None
-        self._vectors = [list(_leaves(value)) for value in self._scores.values] if self._scores else []
+        self._vectors = [list(leaves(value)) for value in self._scores.values] if self._scores else []
         self._by_position = [one for one, part in zip(self.columns, owners, strict=True) if part is self._scores]
         if self._scores is not None and isinstance(by_class := self._scores.values[0], dict):
             self._labels = tuple(by_class)
@@ -58,6 +54,18 @@ class ServedOutputs:
     def has(self, column: str) -> bool:
         return names.words(column) in self._named or names.unmarked(column) in self._named
 
+    def other_than(self, compared: Collection[str]) -> list[Output]:
+        """The columns that these outputs leave unchecked. One score stands for all classes."""
+        parts = {part.name for part in self._parts}
+        if OUTPUT in compared and OUTPUT not in parts:
+            return []
+        covered = set(compared)
+        scores = self._scores or self._parts[0]
+        is_derived = not covered <= parts | self._owners.keys()  # such as the highest score
+        if is_derived or any(one.name in covered for one in self._by_position):
+            covered.add(scores.name)
+        return [one for one in self.columns if covered.isdisjoint((one.name, self._owners[one.name]))]
+
     def meanings(self, column: str, cells: Sequence[Any], header: Sequence[str]) -> list[Output]:
         """The outputs that a column may hold. `header`: all columns that are no inputs."""
         own, rest, of_class = names.words(column), names.unmarked(column), names.class_of(column)
@@ -65,6 +73,9 @@ class ServedOutputs:
             return [self._named[own]]
         if rest in self._named:
             return [self._named[rest]]
+        subject = self._named.get(of_class or (rest or own).removesuffix("_score"))  # of risk_score, or p_churn
+        if own != OUTPUT and subject is not None and has_fractions(subject.values):
+            return [subject]
         if of_class is not None:
             return self._score_of(of_class) or self._probabilities(column, cells, header)
         if (rest or own) in self._by_class:
@@ -76,15 +87,18 @@ class ServedOutputs:
         if rest and len(marked := list(filter(names.unmarked, header))) == len(self._by_position) == len(self.columns):
             return [self.columns[marked.index(column)]]
         has_probability = any(names.class_of(name) is not None for name in header)
-        if self._of_classes and self._scores is None and has_probability and not _has_fractions(cells):
-            return [Output("output > 0.5", [int(value > 0.5) for value in self.columns[0].values]), *self.columns]
+        if self._of_classes and self._scores is None and has_probability and not has_fractions(cells):
+            return [Output("output > 0.5", [int(value > 0.5) for value in self.columns[0].values])]
         return self.results(cells)
 
     def results(self, cells: Sequence[Any]) -> list[Output]:
         """What a column named `prediction` may hold, judged by the kind of its cells."""
         if isinstance(first := unwrapped(parsed(cells[0])), list | dict):
-            return [self._whole, *self._parts] if isinstance(first, dict) else [*self._parts[::-1], self._whole]
-        if _has_fractions(cells):
+            nested = [part for part in self._parts if any(isinstance(value, list | dict) for value in part.values)]
+            return [self._whole, *nested] if isinstance(first, dict) else nested or [self._whole]
+        if has_fractions(cells):
+            if self._scores is None or self._scores.name in outputs.PROBABILITIES:
+                return self._single_scores() or self._parts
             return [*self._single_scores(), *self._parts]
         if self._label is not None:
             return [self._label]
@@ -110,7 +124,15 @@ class ServedOutputs:
         highest = [Output("the highest probability", list(map(max, self._vectors)))]
         # Only a label beside the highest probability shows that two classes are not swapped.
         has_label = any(names.may_be_output(name) and names.class_of(name) is None for name in header)
-        return self._single_scores() + highest if has_label else self._single_scores() or highest
+        return highest if has_label and self._is_confidence(cells) else self._single_scores() or highest
+
+    def _is_confidence(self, cells: Sequence[Any]) -> bool:
+        """Whether probabilities beside labels are those of each row's own class: none is below a
+        half, although some rows are not of the second class."""
+        if any(isinstance(cell, int | float) and cell < 0.5 for cell in map(parsed, cells)):
+            return False
+        second = self._labels[-1] if self._labels else "1"
+        return self._label is None or any(str(label) != second for label in self._label.values)
 
     def _single_scores(self) -> list[Output]:
         """The probability of the second of two classes, or else all outputs that are floats."""
@@ -129,69 +151,25 @@ class ServedOutputs:
 
 def _output(name: str, values: list[Any], *, is_label: bool = False) -> Output:
     first, margin = unwrapped(values[0]), 0.0
-    if isinstance(first, list) and sum(type(one) is float for one in _leaves(first, list)) >= LONG_VECTOR:
-        margin = OF_LONG_VECTOR * largest([one for one in _leaves(values, list) if type(one) is float])
+    if isinstance(first, list) and sum(type(one) is float for one in leaves(first, list)) >= LONG_VECTOR:
+        margin = OF_LONG_VECTOR * largest([one for one in leaves(values, list) if type(one) is float])
     return Output(name, values, is_label or name in outputs.LABELS, margin)
 
 
-def _leaves(value: Any, inner: type | tuple[type, ...] = (list, dict)) -> Iterator[Any]:
+def leaves(value: Any, inner: type | tuple[type, ...] = (list, dict)) -> Iterator[Any]:
     if not isinstance(value, inner):
         yield value
         return
     parts: Any = value.values() if isinstance(value, dict) else value
     for part in parts:
-        yield from _leaves(part, inner)
+        yield from leaves(part, inner)
 
 
 def _is_scores(output: Output) -> bool:
     """Whether each row has several numbers, and nothing else."""
     has_several = all(isinstance(value, list | dict) and len(value) > 1 for value in map(unwrapped, output.values))
-    return has_several and set(map(type, _leaves(output.values))) == {float}
+    return has_several and set(map(type, leaves(output.values))) == {float}
 
 
-def _has_fractions(cells: Sequence[Any]) -> bool:
+def has_fractions(cells: Sequence[Any]) -> bool:
     return any(isinstance(cell, float) and cell % 1 > 0 for cell in map(unwrapped, map(parsed, cells)))
-
-
-def comparisons(table: ExpectedTable, spare: Sequence[str], served: ServedOutputs) -> list[Comparison]:
-    """Compare those of the `spare` columns that are outputs. Raises MissingOutput, and
-    InvalidArgument if there is nothing to compare."""
-    meanings = {name: served.meanings(name, table.cells(name), spare) for name in spare}
-    own = f"the model's outputs are {listed([one.name for one in served.columns])}"
-    if lacking := [name for name in spare if not meanings[name] and names.must_be_compared(name)]:
-        raise MissingOutput(f"it has {listed(lacking)}, but {own}: rename or remove what the model need not give")
-    meanings = {name: found for name, found in meanings.items() if found} or _by_order(table, spare, served)
-    compared = list(_surest(table, meanings, served))
-    if not compared:
-        raise InvalidArgument(
-            f"none of its columns ({listed(table.columns, 9)}) is an output: {own}, so add a column of such a name, or "
-            "`prediction`"
-        )
-    if not any(one.values for one in compared):
-        raise InvalidArgument(f"it has only missing values in {listed([one.column for one in compared])}")
-    return compared
-
-
-def _surest(table: ExpectedTable, meanings: dict[str, list[Output]], served: ServedOutputs) -> Iterator[Comparison]:
-    """Each column with the output that fits it best, unless surer columns hold all it may mean:
-    beside `prediction`, `label` is the true label, and so is `class` beside `label`."""
-    cells = _leaves([list(map(parsed, table.cells(name))) for name in meanings])
-    rounding = decimals_of([cell for cell in cells if type(cell) is float and abs(cell) <= 1])
-    rank = {name: 2 if names.must_be_compared(name) else int(served.has(name)) for name in meanings}
-    best, choices = dict[str, Comparison](), dict[str, set[str]]()
-    for name, found in meanings.items():
-        each = (compare(name, table.cells(name), one, is_text=table.is_text, rounding=rounding) for one in found)
-        best[name], choices[name] = min(each, key=lambda one: len(one.differences)), {one.name for one in found}
-    for name in meanings:
-        surer = [other for other in meanings if rank[other] > rank[name]]
-        is_taken = choices[name] <= {best[other].output for other in surer}
-        if not is_taken and all(choices[other] != choices[name] for other in surer):
-            yield best[name]
-
-
-def _by_order(table: ExpectedTable, spare: Sequence[str], served: ServedOutputs) -> dict[str, list[Output]]:
-    """The meanings of columns whose names say nothing: there must be one, or one for each value."""
-    left = [name for name in spare if not names.is_id(name)]
-    if len(left) == 1:
-        return {left[0]: served.results(table.cells(left[0]))}
-    return {name: [served.columns[at]] for at, name in enumerate(left) if len(left) == len(served.columns)}

@@ -118,6 +118,12 @@ def _pairs(expected: Any, served: Any, place: Place) -> Iterator[tuple[Place, An
         yield place, expected, served
 
 
+def changed_places(before: Sequence[Any], after: Sequence[Any]) -> set[Place]:
+    """Where the outputs of two runs differ in any row."""
+    changed = [(one, other) for one, other in zip(before, after, strict=True) if one != other]
+    return {place for one, other in changed for place, old, new in _pairs(one, other, ()) if old != new}
+
+
 def unwrapped(value: Any) -> Any:
     """The value without axes of length 1 around it: [3.2] is 3.2."""
     while isinstance(value, list) and len(value) == 1:

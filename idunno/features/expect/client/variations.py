@@ -1,0 +1,89 @@
+"""Other ways in which clients send the table's rows. A right model answers all of them alike."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Any, Final
+
+import pyarrow as pa
+
+from idunno.features.expect.client.inputs import Inputs
+from idunno.features.expect.client.table import ExpectedTable
+from idunno.inputs.common.cells import is_empty
+from idunno.inputs.common.column_matching import column_spec
+from idunno.inputs.common.fields import as_spelled_in
+from idunno.inputs.tables.records import category_columns
+from idunno.inputs.tables.schemas import Evidence, Reading, values_of
+from idunno.inputs.tensors.raw_inputs import as_bodies
+from idunno.models.columns import MISSING_MARKERS, PANDAS_MARKERS
+from idunno.models.signature import BYTES, DATETIME, TEXT, Column, Signature, takes_frame, takes_raw
+
+ALONE_ROWS_MAX: Final = 1_000
+_JSON_TYPES: Final = (pa.null(), pa.bool_(), pa.int64(), pa.float64(), pa.string(), pa.large_string())
+
+
+def rows_to_send_alone(table: ExpectedTable, inputs: Inputs) -> list[int]:
+    """A sample in a fixed order. It begins with a missing value of each column, since those are
+    rare, and often filled in from the other rows."""
+    rows = range(len(table.rows))
+    with_gaps = {name: row for row in rows for name in inputs.columns if is_empty(table.rows[row].get(name))}
+    sample = random.Random(0).sample(rows, min(len(rows), ALONE_ROWS_MAX))
+    return list(dict.fromkeys([*with_gaps.values(), *sample]))[:ALONE_ROWS_MAX]
+
+
+def is_positional(inputs: Inputs, signature: Signature) -> bool:
+    """Whether the model is meant to take its columns by their order."""
+    has_names = takes_raw(signature) or bool(column_spec(signature).names) or len(signature.inputs) > 1
+    return inputs.is_list or not has_names or all(map(str.isdecimal, inputs.columns))
+
+
+def other_orders(inputs: Inputs) -> list[Inputs]:
+    """The columns reversed, and rotated, which also moves the one in the middle."""
+    columns = inputs.columns
+    orders = dict.fromkeys([columns[::-1], columns[1:] + columns[:1]])
+    return [replace(inputs, columns=order) for order in orders]
+
+
+def as_json(table: ExpectedTable, inputs: Inputs, signature: Signature) -> ExpectedTable:
+    """The inputs as a client writes them in JSON. The table stays as it is if JSON cannot hold its
+    cells, or if the model gets the same tensors from every format."""
+    if inputs.is_bare or inputs.are_files or inputs.is_list or all(map(str.isdecimal, inputs.columns)):
+        return table
+    is_json = not table.is_text and table.arrow is None
+    if is_json and takes_raw(signature) and not takes_frame(signature):
+        return table  # to such a model, an absent key is not null
+    signature = as_spelled_in(inputs.columns, signature, column_spec(signature).names)
+    categories = category_columns(signature, inputs.columns)
+    if not is_json and not (takes_raw(signature) and _fits_json(table, inputs, categories)):
+        return table
+    columns = [_json_cells(table, name, signature, categories) for name in inputs.columns]
+    rows: list[Any] = [dict(zip(inputs.columns, cells, strict=True)) for cells in zip(*columns, strict=True)]
+    if signature.route or signature.validated:
+        rows = list(as_bodies(rows, signature))
+    return replace(table, rows=rows, is_text=False, arrow=None)
+
+
+def _fits_json(table: ExpectedTable, inputs: Inputs, categories: Collection[str | int]) -> bool:
+    if table.arrow is not None:
+        return all(kind in _JSON_TYPES for kind in table.arrow.select(inputs.columns).schema.types)
+    # Only the estimator knows whether NA is one of its categories, or a missing value.
+    return not any(cell and cell in MISSING_MARKERS for name in categories for cell in table.cells(str(name)))
+
+
+def _json_cells(table: ExpectedTable, name: str, signature: Signature, categories: Collection[str | int]) -> list[Any]:
+    """The cells with the type that the whole column has: beside 01067, 12 is text too."""
+    cells = table.cells(name)
+    if not table.is_text:
+        return [cell if cell == cell else None for cell in cells]
+    declared = next((column for column in signature.schema if column.name == name), None)
+    if name in categories or (declared is not None and declared.type in (DATETIME, BYTES)):
+        declared = Column(name, TEXT)
+    markers = PANDAS_MARKERS if signature.training is None else MISSING_MARKERS
+    reading = Reading(parses=True, markers=markers if takes_frame(signature) else ())
+    evidence = Evidence(name, declared, reading)
+    evidence.add(Counter(cells).items())
+    column, _ = evidence.column(len(cells))
+    return values_of(cells, column, reading, {})
