@@ -176,15 +176,22 @@ def poetry_lock(file: Path) -> PackageList:
     _check_format(file, metadata.get("lock-version", 1), newest=2)
 
     def read(selection: Selection) -> Iterator[Listed]:
+        direct = list(project.packages(selection)) if project else []
         if all("groups" in one for one in packages):
             found = list(_poetry_by_groups(packages, selection))
         elif project is not None:
-            found = list(_poetry_by_graph(packages, file, list(project.packages(selection))))
+            found = list(_poetry_by_graph(packages, file, direct))
         else:
             raise InvalidArgument(
                 f"{file} does not say which packages are for development: put pyproject.toml beside it"
             )
-        for one, markers in _one_build_each([(packages[at], markers) for at, markers in found], file, selection):
+        possible = [(packages[at], markers) for at, markers in found if FALSE not in markers]
+        chosen = list(_one_build_each(possible, file, selection))
+        kept = [one for one, _ in chosen]
+        unneeded = _only_needed_by([packages[at] for at, _ in found if packages[at] not in kept], kept, direct)
+        for one, markers in chosen:
+            if project and name_of(one["name"]) in unneeded:
+                continue
             origin = one.get("source", {})
             is_indexed = origin.get("type", "legacy") == "legacy"
             if is_indexed:
@@ -238,6 +245,22 @@ def _one_build_each(
     for (_, *markers), builds in rivals.items():
         best = max(map(rank, builds))
         yield from ((package, markers) for package in builds if rank(package) == best)
+
+
+def _only_needed_by(dropped: Sequence[Any], kept: Sequence[Any], direct: Sequence[Listed]) -> set[str]:
+    """The packages that go with the builds that are not chosen, such as CUDA's libraries."""
+    needs: dict[str, set[str]] = {}
+    for one in kept:
+        needs.setdefault(name_of(one["name"]), set()).update(map(name_of, one.get("dependencies", ())))
+
+    def with_dependencies(names: set[str]) -> set[str]:
+        while more := {needed for name in names for needed in needs.get(name, ())} - names:
+            names = names | more
+        return names
+
+    doubtful = with_dependencies({name_of(name) for one in dropped for name in one.get("dependencies", ())})
+    certain = (needs.keys() - doubtful) | {name_of(one.requirement) for one in direct}
+    return doubtful - with_dependencies(certain)
 
 
 def _poetry_by_graph(

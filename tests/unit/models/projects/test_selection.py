@@ -95,6 +95,16 @@ def test_poetrys_extras_choose_one_build_of_torch(tmp_path, marker):
         assert required(packages(tmp_path, files)) == ["torch==2+cpu"]
 
 
+@pytest.mark.parametrize("groups", ["", 'groups = ["main"]'])
+def test_the_cpu_build_comes_without_the_dependencies_of_the_cuda_build(tmp_path, groups):
+    lock = entries("package", groups, cudnn='dependencies = {cublas = "*", a = "*"}', cublas="", a="")
+    for build, needed in (("cu121", "cudnn"), ("cpu", "a")):
+        torch = entries("package", groups, torch=f'python-versions = "*"\ndependencies.{needed} = "*"')
+        lock += torch.replace('"1"', f'"1+{build}"')
+    files = {"poetry.lock": lock, "pyproject.toml": 'tool.poetry.dependencies.torch = "1"'}
+    assert required(packages(tmp_path, files)) == ["a==1", "torch==1+cpu"]
+
+
 def test_uvs_conflicting_extras_also_choose_indirect_packages(tmp_path):
     lock = 'conflicts = [[{package = "own", extra = "x"}, {package = "own", extra = "y"}]]\n'
     lock += entries(
