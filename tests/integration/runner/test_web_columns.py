@@ -15,7 +15,7 @@ from idunno.runner.jobs.planning import plan_job
 from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.worker.tasks.first_outputs import note_on_outputs
-from tests.integration.runner.test_web_apps import FASTAPI, FLASK, load  # noqa: F401 - a fixture
+from tests.integration.runner.web_apps import FASTAPI, FLASK, load  # noqa: F401 - a fixture
 from tests.support.samples.fitted_models import files_of
 
 ECHO = """

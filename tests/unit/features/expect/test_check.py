@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from types import SimpleNamespace
 
-import joblib
 import numpy as np
 import pandas as pd
 import pytest
@@ -18,18 +16,13 @@ from sklearn.linear_model import LogisticRegression, Ridge
 
 from idunno.base.errors import InvalidArgument, ModelFailed, TooLarge
 from idunno.cli.commands.models import deploy
-from idunno.client.connection.base import Deadline
 from idunno.client.serving.predictions import encoded
-from idunno.features.expect.client.check import Expectation
 from idunno.features.expect.client.table import read
 from idunno.features.expect.client.values import Output, compare
-from idunno.features.notebook.client.gate import Gate
-from idunno.ipc.control import Answer
 from idunno.models.kinds import find_model
-from idunno.runner.requests import answer_example
-from idunno.scheduler.api.example_check import STEP_BYTES_MAX, ExampleAnswer
-from idunno.worker.hosting.example_check import ExampleCheck
+from idunno.scheduler.api.example_check import STEP_BYTES_MAX
 from tests.support.python_models import Served, serve, write  # noqa: F401 - a fixture
+from tests.unit.features.expect.support import as_csv, check, served_from
 
 pytestmark = pytest.mark.real_time
 
@@ -40,39 +33,12 @@ CLASSIFIER = LogisticRegression().fit(X, TRUTH)
 LABELS, P = CLASSIFIER.predict(X), CLASSIFIER.predict_proba(X)
 
 
-async def check(served, expect, **waiting):
-    """What the user is told, if the version passes. `waiting`: fields of the worker's answers."""
-
-    async def answer(rows, kind, timeout_s):
-        return answer_example(served.child.model(), Answer(rows, kind, timeout_s))
-
-    async def call(method, step, deadline=None, timeout_s=None):
-        found = await worker.take(step)
-        return ExampleAnswer() if found is None else replace(found, node="n1", **waiting)
-
-    worker, told = ExampleCheck(), []
-    expectation = Expectation(read(expect, encoded), encoded, told.append)
-    gate = Gate(SimpleNamespace(_call=call, session=SimpleNamespace(call=call)), "m", 1, Deadline(None, 60))
-    await gate.during(worker.run(SimpleNamespace(answer=answer), served.signature), [expectation.check])
-    return "\n".join(told + gate.results)
-
-
-def served_from(model, folder):
-    joblib.dump(model, folder / "saved.joblib")
-    return Served(folder / "saved.joblib", folder)
-
-
 @pytest.fixture(scope="module")
 def classifier(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder := tmp_path_factory.mktemp("classifier"))
         patch.setattr("os.environ", {})
         return served_from(CLASSIFIER, folder)
-
-
-def as_csv(table, folder):
-    table.to_csv(folder / "rows.csv")
-    return folder / "rows.csv"
 
 
 async def assert_each_is_checked(served, inputs, outputs, save):

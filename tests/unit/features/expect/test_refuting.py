@@ -17,7 +17,7 @@ from sklearn.preprocessing import OneHotEncoder
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from tests.support.python_models import serve  # noqa: F401 - a fixture
-from tests.unit.features.expect.test_check import as_csv, check, served_from
+from tests.unit.features.expect.support import as_csv, check, served_from
 
 pytestmark = pytest.mark.real_time
 
