@@ -77,6 +77,11 @@ def listens(directory: Path) -> bool:
         return it.connect_ex(str(directory / "node.sock")) == 0
 
 
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def until(condition: Callable[[], T | None], what: str, *, timeout_s: float = 30.0) -> T:
     """The first true value of `condition`, asked again and again until then."""
     began = time.monotonic()

@@ -25,6 +25,7 @@ from idunno.models.kinds.launch import START_SINCE, launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.options import ProjectOptions, as_names
 from idunno.models.signature import Signature, takes_raw
+from idunno.models.starts.pythons import DECLARES
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
 
@@ -137,7 +138,8 @@ async def last_warnings(client: Base, found: FoundModel, signature: Signature | 
         return [*own, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
     except IdunnoError:  # the model is deployed all the same
         return own
-    return list(dict.fromkeys([*signature.differences, *found.warnings]))  # with the worker's own Python
+    of_the_worker = [line for line in signature.differences if DECLARES in line]
+    return [*of_the_worker, *found.warnings]
 
 
 def untried_notice(info: ModelInfo, signature: Signature | None, access: Access) -> str:

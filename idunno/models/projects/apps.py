@@ -69,9 +69,11 @@ def apps_in(folder: Folder, env: Mapping[str, str]) -> list[App]:
     started: dict[tuple[str, str], App] = {}
     used: list[Recipe] = []
     for command in commands_in(folder, env):
-        if command.recipe not in used:  # else it only prepares the start
-            for app in _started_by(folder, command, found):
-                started.setdefault((app.file, app.expression), app)
+        is_preparation = command.recipe in used
+        for app in _started_by(folder, command, found):
+            known = started.get(key := (app.file, app.expression))
+            if command.is_safer_than(known.command) if known and known.command else not is_preparation:
+                started[key] = app
                 used.append(command.recipe)
     files = {file for file, _ in started}
     every = [*started.values(), *(app for app in found if app.file not in files)]
@@ -95,7 +97,9 @@ def likeliest(folder: Folder, apps: Sequence[App]) -> list[App]:
     """The apps between which nothing decides (rule 1)."""
     modules = {app.file: folder.imported(app.file)[0] for app in apps}
     signs: list[Callable[[App], object]] = [
-        lambda app: app.command and not re.search(r"/|compose|\.sh$", app.command.source),
+        lambda app: (
+            app.command and not re.search(r"/|compose|\.sh$", app.command.recipe.dockerfile or app.command.source)
+        ),
         lambda app: not ASIDE.search(app.file),
         lambda app: app.command or not any(set(modules[app.file]) < set(modules[other.file]) for other in apps),
         lambda app: any(_PREDICTS.search(folder.text(name)) for name in modules[app.file]),

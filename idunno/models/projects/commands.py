@@ -3,6 +3,7 @@ the project's files, so none leads outside."""
 
 from __future__ import annotations
 
+import math
 import posixpath
 import re
 from collections.abc import Iterator, Mapping
@@ -19,7 +20,7 @@ from idunno.models.starts.shell import assignments
 from idunno.models.starts.steps import Shell, Step
 
 GUNICORN_CONFIG: Final = "gunicorn.conf.py"
-_FOR_OTHER_USES: Final = re.compile(r"(?i)dev|test|train")
+_FOR_OTHER_USES: Final = re.compile(r"(?i)(?<![a-z])(dev(el\w*)?|(py)?test\w*|train\w*)(?![a-z])|\.(md|dockerignore)$")
 _DOCKERFILE: Final = re.compile(r"(?i)(.*\.)?(docker|container)file([._-].*)?")
 _SERVICES: Final = re.compile(r"(?i)((docker-)?compose([.-](prod\w*|override))?|render|app)\.ya?ml")
 _START_SCRIPT: Final = re.compile(r"(?i)(start|run|serve|boot|(docker-)?entrypoint|gunicorn)[\w-]*\.sh")
@@ -50,6 +51,11 @@ class Command:
     def source(self) -> str:
         return self.recipe.source
 
+    def is_safer_than(self, other: Command) -> bool:
+        """Whether both import the app, and this one lets fewer requests overlap."""
+        own, theirs = self.server, other.server
+        return PYTHON not in (own.program, theirs.program) and 0 < own.threads < (theirs.threads or math.inf)
+
     def starts_like(self, other: Command) -> bool:
         """Whether an app that starts by this command gets all that the other one asks for."""
         own, theirs = self.server, other.server
@@ -78,7 +84,7 @@ def recipes_in(folder: Folder) -> list[Recipe]:
         elif _SERVICES.fullmatch(base):
             declared += [_on_its_image(folder, one) for one in services.recipes_in(name, folder.text(name))]
         elif _START_SCRIPT.fullmatch(base):
-            scripts.append(Recipe(name, (base,)))
+            scripts.append(Recipe(name, "script", (base,)))
     return declared + scripts
 
 
@@ -103,7 +109,7 @@ def commands_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> Itera
         if (target := _target(folder, recipe, directory, server, variables)) is None:
             continue
         possible = folder.folders if directory else parents(target[0])
-        working = next((one for one in _origins(recipe, directory) if one in possible), None)
+        working = next((one for one in origins(recipe, directory) if one in possible), None)
         exported = dict(shell.exported)
         for option in (one for one in server.options if one.name == "env"):
             exported |= {name: (option.source, value) for name, value in assignments([option.value]).items()}
@@ -114,7 +120,7 @@ def _on_its_image(folder: Folder, service: Recipe) -> Recipe:
     """A service with what it takes from its Dockerfile to find its command and files."""
     if service.dockerfile not in folder.files:
         return service
-    image = recipes.of_dockerfile(service.dockerfile, folder.text(service.dockerfile))
+    image = recipes.of_dockerfile(service.dockerfile, folder.text(service.dockerfile), service)
     return replace(
         service,
         command=service.command or (() if service.entrypoint else image.command),
@@ -122,10 +128,11 @@ def _on_its_image(folder: Folder, service: Recipe) -> Recipe:
         env=image.env | service.env,
         workdir=image.workdir if service.workdir == "/" else service.workdir,
         copies=image.copies,
+        base=image.base if service.build_arguments else service.base,
     )
 
 
-def _origins(recipe: Recipe, path: str) -> Iterator[str]:
+def origins(recipe: Recipe, path: str) -> Iterator[str]:
     """What a path of a recipe may be in the project. Any folder above it may be the context."""
     path = joined(recipe.workdir, path)
     for context in parents(recipe.dockerfile or recipe.source):
@@ -138,7 +145,7 @@ def _origins(recipe: Recipe, path: str) -> Iterator[str]:
 
 def _file(folder: Folder, recipe: Recipe, *paths: str) -> str:
     """The project's name of the first of these files that exists, or ""."""
-    return next((one for path in paths for one in _origins(recipe, path) if one in folder.files), "")
+    return next((one for path in paths for one in origins(recipe, path) if one in folder.files), "")
 
 
 def _shell_script(folder: Folder, recipe: Recipe, path: str) -> tuple[str, str] | None:

@@ -1,26 +1,27 @@
 # What a project declares, and idunno does not apply.
 #
 # Rule 1: each difference is one line, which begins with its file. A plain app has none.
-# Rule 2: every user can read the lines, so they have no value that looks like a credential.
+# Rule 2: every user can read a version, but not the project's build files. So the stored form of a
+#         line has only names, small numbers and the project's files: any other word may be a
+#         password.
 from __future__ import annotations
 
 import posixpath
 import re
 import shlex
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from idunno.base.text import one_line, some_of
 from idunno.models.hosted.variables import READ_AT_START
-from idunno.models.projects.apps import App
-from idunno.models.projects.commands import commands_of, recipes_in
+from idunno.models.projects.declarations import Declarations
 from idunno.models.projects.folder import Folder, joined, parents
 from idunno.models.projects.known_packages import NAMES
 from idunno.models.projects.starting import Choice
-from idunno.models.starts import programs, pythons
+from idunno.models.starts import programs
 from idunno.models.starts.credentials import is_credential, redacted
 from idunno.models.starts.recipes import Recipe
-from idunno.models.starts.shell import Words, expanded, lines_of
+from idunno.models.starts.shell import Words, lines_of
 
 DIFFERENCES_MAX: Final = 50
 _OF_THE_IMAGE: Final = re.compile(
@@ -42,146 +43,174 @@ _REMEDIES: Final = {
     "env_file": ": add `--env-file`",
     "forwarded_allow_ips": ": the nodes' `http_trusted_proxies` decide",
 }
+_UNREAD_FILES: Final = {
+    r"(?i)makefile|justfile": r"(?<!install )\b(gunicorn|waitress-serve|uvicorn.*--workers) ",
+    r"(railway|nixpacks)\.(json|toml)|.*\.service|supervisord?\.conf": r"corn |waitress|flask |python",
+    r"gunicorn[\w.-]*\.(py|conf)|uwsgi\.ini": r"\w",
+    r"fly\.toml": r"\[(env|mounts|processes)\]",
+}
+"""Other places for a start, each with the sign that it has one."""
+_PUBLIC_WORD: Final = re.compile(r"(--[a-z-]+=|\w+=)?(\d{1,3}(\.\d+)?|[Tt]rue|[Ff]alse)|--[a-z-]+|-\w|[\w-]+==[\d.]+")
 
 
-class Declarations:
-    """All that a project says about how one app runs."""
+class Difference(NamedTuple):
+    """One line, for the deployer and as it is stored (rule 2)."""
 
-    def __init__(self, folder: Folder, app: App, choice: Choice, env: Mapping[str, str]) -> None:
-        self._folder, self._app, self._choice, self._env = folder, app, choice, env
-        self._files = {app.file, choice.script, choice.command.file if choice.command else ""}
-        every = recipes_in(folder)
-        self._recipes = [one for one in every if self._is_for_the_app(one)]
-        images = {one.dockerfile for one in self._recipes}
-        self._recipes += [one for one in every if one.source in images and one not in self._recipes]
-
-    def pythons(self) -> dict[str, str]:
-        """The Python that each file declares."""
-        return declared_pythons(self._folder, self._app.file, self._recipes)
-
-    def variables(self) -> dict[str, tuple[str, str]]:
-        """The source and the value of each declared environment variable."""
-        found: dict[str, tuple[str, str]] = {}
-        for recipe in sorted(self._recipes, key=lambda one: bool(one.dockerfile)):  # a service overrides its image
-            for name, value in recipe.env.items():
-                value = expanded(value, {}).removeprefix(f"{recipe.workdir}/")
-                if name not in found or found[name][1] != value:
-                    found[name] = recipe.source, value
-        return found | (self._choice.command.exported if self._choice.command else {})
-
-    def differences(
-        self, modules: Sequence[str], given: Collection[str], timeout_s: float | None, *, has_env_file: bool
-    ) -> tuple[str, ...]:
-        """`given`: the names of the variables that the version has."""
-        lines = [
-            *self._of_start(timeout_s, has_env_file),
-            *self._of_other_commands(),
-            *self._of_variables(given),
-            *(line for recipe in self._recipes for line in self._of_recipe(recipe, has_env_file)),
-            *self._of_package_files(),
-            *self._of_code(modules, given),
-        ]
-        lines = list(dict.fromkeys(map(one_line, lines)))
-        if (more := len(lines) - DIFFERENCES_MAX) > 0:
-            lines[DIFFERENCES_MAX:] = [f"{more:,} more declarations of the project are not applied"]
-        return tuple(lines)
-
-    def _is_for_the_app(self, recipe: Recipe) -> bool:
-        """In doubt it is, if it lies above the app. A project may also have a user interface."""
-        if started := {one.file for one in commands_of(self._folder, recipe, self._env)}:
-            return bool(started & self._files)
-        is_foreign = recipe.source.endswith(".sh") or (recipe.base and "compose" in recipe.source)
-        is_above = posixpath.dirname(recipe.dockerfile or recipe.source) in parents(self._app.file)
-        has_other_use = self._choice.command is not None and bool(recipe.command or recipe.entrypoint)
-        return is_above and not is_foreign and not has_other_use
-
-    def _of_start(self, timeout_s: float | None, has_env_file: bool) -> Iterator[str]:
-        choice = self._choice
-        for script in choice.unrun:
-            yield (
-                f"{script}: it is not run as a script, so its `__main__` block does not run; {self._app} is only "
-                "imported: see `idunno docs web-apps`"
-            )
-        for option in choice.server.unapplied(timeout_s):
-            if not (option.name == "env_file" and has_env_file):
-                yield f"{option.source}: `{redacted(option.text)}` is not applied{_REMEDIES.get(option.name, '')}"
-        for step in choice.command.others if choice.command else ():
-            yield from _of_program(step.source, step.words)
-
-    def _of_other_commands(self) -> Iterator[str]:
-        chosen = self._choice.command
-        for recipe in self._recipes:
-            other = next((one for one in commands_of(self._folder, recipe, self._env) if one.file in self._files), None)
-            words = recipe.entrypoint + recipe.command
-            if not words or (chosen is not None and other is not None and chosen.starts_like(other)):
-                continue
-            text = redacted(words[2].strip() if words[:2] == ("sh", "-c") and words[2:] else " ".join(words))
-            why = f"the app starts as {chosen.source} says" if chosen else "idunno finds no start of this app in it"
-            yield f"{recipe.source}: `{text}` is not applied, because {why}"
-
-    def _of_variables(self, given: Collection[str]) -> Iterator[str]:
-        for name, (source, value) in self.variables().items():
-            if name in given or _OF_THE_IMAGE.fullmatch(f"{name}={value}"):
-                continue
-            if is_credential(name, value) or "$" in value:
-                yield f"{source}: the variable {name} is not set: if the app needs it, add --secret {shlex.quote(name)}"
-            elif READ_AT_START.fullmatch(name):
-                yield f"{source}: {name}={value} is not applied"
-            else:
-                flag = shlex.join(["--env", f"{name}={value}"])
-                yield f"{source}: the variable {name} is not set: if the app needs it, add {flag}"
-
-    def _of_recipe(self, recipe: Recipe, has_env_file: bool) -> Iterator[str]:
-        source = recipe.source
-        if recipe.error:
-            yield f"{source}: nothing of it is applied, because it cannot be read ({recipe.error})"
-        if not _PLAIN_BASE.fullmatch(recipe.base):
-            yield f"{source}: the image {recipe.base} is not used, so its Python and packages are missing"
-        for words in recipe.build_steps:
-            yield from _of_program(source, words, "" if source.endswith("ml") or words[0] == "ADD" else "RUN ")
-        for volume in recipe.volumes:
-            if not volume.endswith(":ro"):
-                yield f"{source}: the volume {volume} is not kept: what the app writes is lost when its process ends"
-        for file in () if has_env_file else recipe.env_files:
-            yield f"{source}: the variables in {file} are not set: add `--env-file`"
-        for companion in recipe.companions:
-            yield f"{source}: `{redacted(companion)}` is not started"
-
-    def _of_package_files(self) -> Iterator[str]:
-        names = (
-            joined(one, base) for one in parents(self._app.file) for base in ("packages.txt", "Aptfile", "apt.txt")
-        )
-        for name in names:
-            if name in self._folder.files and (packages := lines_of(self._folder.text(name))):
-                yield _not_installed(name, packages)
-
-    def _of_code(self, modules: Sequence[str], given: Collection[str]) -> Iterator[str]:
-        for name in modules:
-            text = self._folder.text(name)
-            for found in _WEBSOCKET.finditer(text):
-                yield f"{name}: `{redacted(found[0].strip())}` is not served: a WebSocket request gets 501"
-            if self._choice.script and "WERKZEUG_RUN_MAIN" in text and "WERKZEUG_RUN_MAIN" not in given:
-                yield f"{name}: Flask's reloader does not run: if the app needs it, add --env WERKZEUG_RUN_MAIN=true"
+    text: str
+    stored: str
 
 
-def declared_pythons(folder: Folder, entry: str, recipes: Sequence[Recipe] | None = None) -> dict[str, str]:
-    """The Python that each file above `entry` declares. By default, so do all recipes there."""
-    above = parents(entry) or [""]
-    if recipes is None:
-        recipes = [one for one in recipes_in(folder) if posixpath.dirname(one.source) in above]
-    found = {one.source: version for one in recipes if (version := pythons.of_image(one.base))}
-    for name in (joined(one, base) for one in above for base in pythons.PATTERNS):
-        if folder.is_readable(name) and (wanted := pythons.declared_in(posixpath.basename(name), folder.text(name))):
-            found[name] = wanted
+class Given(NamedTuple):
+    """What a version gets from its deployer, and from discovery."""
+
+    variables: Collection[str]
+    has_env_file: bool
+    timeout_s: float | None
+    directory: str
+
+
+def differences(declared: Declarations, modules: Sequence[str], given: Given) -> list[Difference]:
+    folder = declared.folder
+    found = [
+        *_of_start(declared, given),
+        *_of_other_commands(declared),
+        *_of_variables(declared, modules, given),
+        *(one for recipe in declared.recipes for one in _of_recipe(folder, recipe, given)),
+        *_of_other_files(declared),
+        *(one for name in modules for one in _of_code(name, folder.text(name), declared.choice, given)),
+    ]
+    found = list(dict.fromkeys(found))
+    if (more := len(found) - DIFFERENCES_MAX) > 0:
+        found[DIFFERENCES_MAX:] = [_plain(f"{more:,} more declarations of the project are not applied")]
     return found
 
 
-def _of_program(source: str, words: Words, instruction: str = "") -> Iterator[str]:
+def _of_start(declared: Declarations, given: Given) -> Iterator[Difference]:
+    folder, choice, command = declared.folder, declared.choice, declared.choice.command
+    for script in choice.unrun:
+        yield _plain(f"{script}: it seems to start the app, but does not run as `__main__`: see `idunno docs web-apps`")
+    if choice.is_taken_at_bind:
+        yield _plain(f"{choice.script}: it has no run call that idunno knows, so it runs only until it opens a port")
+    for option in choice.server.unapplied(given.timeout_s):
+        if not (option.name == "env_file" and given.has_env_file):
+            words = option.text.split() if option.name else [option.text]
+            yield _quoting(folder, option.source, words, f"is not applied{_REMEDIES.get(option.name, '')}")
+    if command is None:
+        return
+    for step in command.others:
+        yield from _of_program(folder, step.source, step.words)
+    if command.directory not in (None, given.directory):
+        places = f"{command.directory or '.'}/, but the app runs in {given.directory or '.'}/"
+        yield _plain(f"{command.source}: its working directory is {places}, where the files that it names are")
+
+
+def _of_other_commands(declared: Declarations) -> Iterator[Difference]:
+    chosen = declared.choice.command
+    for recipe in declared.recipes:
+        words, other = recipe.entrypoint + recipe.command, declared.command_in(recipe)
+        if not words or (chosen and other and (chosen.recipe == recipe or chosen.starts_like(other))):
+            continue
+        why = f"the app starts as {chosen.source} says" if chosen else "idunno finds no start of this app in it"
+        line = " ".join(words).removeprefix("sh -c ")
+        yield _quoting(declared.folder, recipe.source, line.split(), f"is not applied, because {why}")
+
+
+def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) -> Iterator[Difference]:
+    code = "".join(map(declared.folder.text, modules))
+    required = set(re.findall(r"environ\[.(\w+).\]", code)) - {"PATH", "HOME"}
+    if declared.choice.script:
+        required.discard("PORT")
+    workdirs = {recipe.workdir for recipe in declared.recipes}
+    for name, (source, value) in declared.variables().items():
+        is_of_the_image = _OF_THE_IMAGE.fullmatch(f"{name}={value}") or (value in workdirs and name not in code)
+        if name in given.variables or (is_of_the_image and name not in required):
+            continue
+        unset = one_line(f"{source}: the variable {name} is not set")
+        if is_credential(name, value) or "$" in value:
+            yield _plain(f"{unset}: if the app needs it, add --secret {shlex.quote(name)}")
+        elif READ_AT_START.fullmatch(name):
+            yield _plain(f"{source}: {name}={value} is not applied")
+        else:
+            text = one_line(f"{unset}: if the app needs it, add --env {shlex.quote(f'{name}={value}')}")
+            yield Difference(text, text if _is_public(declared.folder, value) else unset)
+
+
+def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Difference]:
+    source = recipe.source
+    if recipe.error:
+        yield _plain(f"{source}: nothing of it is applied, because it cannot be read ({recipe.error})")
+    if not _PLAIN_BASE.fullmatch(recipe.base):
+        yield _plain(f"{source}: the image {recipe.base} is not used, so its Python and packages are missing")
+    for words in recipe.build_steps:
+        yield from _of_program(folder, source, words, "RUN " if recipe.kind == "image" else "")
+    for origin, target in recipe.copies if recipe.kind == "image" else ():
+        if "://" in origin or _is_renamed(folder, recipe, origin, target):
+            yield _quoting(folder, source, ["ADD" if "://" in origin else "COPY", origin, target], "is not applied")
+    for volume in recipe.volumes:
+        yield _plain(f"{source}: the volume {volume} is not mounted, and what the app writes ends with its process")
+    for file in () if given.has_env_file else recipe.env_files:
+        yield _plain(f"{source}: the variables in {file} are not set: add `--env-file`")
+    for companion in recipe.companions:
+        yield _quoting(folder, source, companion.split(), "is not started")
+
+
+def _is_renamed(folder: Folder, recipe: Recipe, origin: str, target: str) -> bool:
+    """Whether the image has a file under another name, or anything in the place of another."""
+    contexts = [one for one in parents(recipe.source) if joined(one, origin) in folder.files.keys() | folder.folders]
+    if not contexts or origin.endswith(".sh"):
+        return False
+    own, place = joined(contexts[0], origin), joined(contexts[0], posixpath.relpath(target, recipe.workdir))
+    if own in folder.folders:
+        return place in folder.folders - {own, contexts[0]} and own != contexts[0]
+    has_new_name = "." in posixpath.basename(target) and posixpath.basename(target) != posixpath.basename(own)
+    return has_new_name or (place != own and place in folder.files)
+
+
+def _of_other_files(declared: Declarations) -> Iterator[Difference]:
+    folder, above = declared.folder, parents(declared.app.file)
+    for name in folder.files:
+        directory, base = posixpath.split(name)
+        if directory not in above and not directory.startswith("deploy"):
+            continue
+        if base in ("packages.txt", "Aptfile", "apt.txt") and (packages := lines_of(folder.text(name))):
+            yield _not_installed(name, packages)
+        elif declared.choice.command is None or base == "fly.toml":
+            signs = (sign for pattern, sign in _UNREAD_FILES.items() if re.fullmatch(pattern, base))
+            if any(re.search(sign, folder.text(name)) for sign in signs):
+                yield _plain(f"{name}: it is not read: if it starts the app, write that command into a Procfile")
+
+
+def _of_code(name: str, text: str, choice: Choice, given: Given) -> Iterator[Difference]:
+    for found in _WEBSOCKET.finditer(text):
+        yield _plain(f"{name}: `{found[0].strip()}` is not served: a WebSocket request gets 501")
+    if patch := re.search(r"\b(monkey\.patch_all|eventlet\.monkey_patch)\(", text):
+        yield _plain(f"{name}: `{patch[1]}()` does nothing, because idunno needs real threads")
+    if choice.script and "WERKZEUG_RUN_MAIN" in text and "WERKZEUG_RUN_MAIN" not in given.variables:
+        yield _plain(f"{name}: Flask's reloader does not run: if the app needs it, add --env WERKZEUG_RUN_MAIN=true")
+
+
+def _of_program(folder: Folder, source: str, words: Words, instruction: str = "") -> Iterator[Difference]:
     if packages := programs.system_packages(words):
         yield _not_installed(source, packages)
     elif not programs.is_housekeeping(words, NAMES):
-        yield f"{source}: `{instruction}{redacted(' '.join(words))}` is not run"
+        yield _quoting(folder, source, [instruction + words[0], *words[1:]], "is not run")
 
 
-def _not_installed(source: str, packages: Sequence[str]) -> str:
-    return f"{source}: system packages are not installed: {redacted(some_of(packages, 30))}"
+def _not_installed(source: str, packages: Sequence[str]) -> Difference:
+    return _plain(f"{source}: system packages are not installed: {redacted(some_of(packages, 30))}")
+
+
+def _plain(text: str) -> Difference:
+    return Difference(one_line(text), one_line(text))
+
+
+def _quoting(folder: Folder, source: str, words: Sequence[str], fate: str) -> Difference:
+    """The first word is the name of a program, option or hook."""
+    name = words[0] if _is_public(folder, words[0]) else re.split(r"""[=('"]""", words[0])[0]
+    public = [name, *(word if _is_public(folder, word) else "..." for word in words[1:])]
+    text, stored = redacted(" ".join(words)), re.sub(r"( \.\.\.)+", " ...", redacted(" ".join(public)))
+    return Difference(one_line(f"{source}: `{text}` {fate}"), one_line(f"{source}: `{stored}` {fate}"))
+
+
+def _is_public(folder: Folder, word: str) -> bool:
+    return joined(word) in folder.files or bool(_PUBLIC_WORD.fullmatch(word))

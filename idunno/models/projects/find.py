@@ -28,7 +28,7 @@ from idunno.models.kinds.launch import Launch, Start, launch_of
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects import apps, saved_models, sending
 from idunno.models.projects.apps import App
-from idunno.models.projects.differences import declared_pythons
+from idunno.models.projects.declarations import declared_pythons
 from idunno.models.projects.drafts import draft_advice
 from idunno.models.projects.folder import HIDDEN, Folder, parents
 from idunno.models.projects.options import ProjectOptions
@@ -192,7 +192,9 @@ def _exported(path: Path) -> FoundModel | None:
         made_file(name, b"") if Path(name).name == sending.PLACEHOLDER else model_file(path / name, name)
         for name in map(check_file_name, export.hidden)
     ]
-    return FoundModel(export.runtime, [*files_in(path, generated=2), *hidden], machine_version=8)
+    start = launch_of(path).start or Start()
+    files = [*files_in(path, generated=2), *hidden]
+    return FoundModel(export.runtime, files, machine_version=8, warnings=start.differences)
 
 
 def _entry(found: FoundModel) -> dict[str, Any]:
@@ -220,7 +222,7 @@ def _finished(
             f"`threads` in model.toml is for a web app, but {root} is of kind {found.runtime}: omit it"
         )
     if runs_code:
-        found = _with_differences(found, launch, folder)
+        found = replace(found, other_pythons=_other_pythons(launch, folder, entry["entry"]))
     if folder is not None and folder.skipped.get(entry["entry"]) == IGNORE:
         raise InvalidArgument(f"{IGNORE} names {entry['entry']}, which is the model in {root}: deploy another file")
     secret = options.env_file
@@ -252,9 +254,10 @@ def _finished(
     return found if secret or not any(name.endswith(".py") for name in named) else _with_env_warning(root, found)
 
 
-def _with_differences(found: FoundModel, launch: Launch, folder: Folder | None) -> FoundModel:
-    start = launch.start or Start(pythons=declared_pythons(folder, _entry(found)["entry"]) if folder else {})
-    return replace(found, warnings=[*start.differences, *found.warnings], other_pythons=pythons.unmet(start.pythons))
+def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[str]:
+    if launch.start is not None:
+        return pythons.unmet(launch.start.pythons)
+    return pythons.unmet(declared_pythons(folder, entry)) if folder else []
 
 
 def _with_env_warning(root: Path, found: FoundModel) -> FoundModel:

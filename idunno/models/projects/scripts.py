@@ -15,6 +15,10 @@ _IMPORTS_BY_NAME: Final = re.compile(
 )
 _DOTTED: Final = re.compile(r"([A-Za-z_][\w.-]{0,200})(:[\w.]+)?")
 _HAS_RUN: Final = re.compile(r"(?m)^\s*(from|import) .*\b(\w*flask\w*|bottle|quart|connexion)\b")
+_ANY_SERVER: Final = re.compile(
+    r"(?i)app\w*\.run\b|\b(run\w*|serve|\w*server)\(.{0,80}\b(app|host|port)|\b(serve_forever|listen)\(|\b(uvi|guni)corn\b\S"
+)
+_WITHOUT_EFFECT: Final = re.compile(r"""(?i)['"]|print\(|log\w*\.|main\(\)|[\w.]*(port|host|debug)\w* =""")
 _MAKES_APP: Final = re.compile(r"(?i)flask|bottle|quart|app(lication)?$|socketio")
 
 
@@ -52,31 +56,58 @@ def modules_named(folder: Folder, roots: Iterable[str], word: str, *, whole: boo
 
 def run_calls(folder: Folder, script: str) -> list[tuple[str, ast.Call]]:
     """The calls by which a script starts a server that idunno supports, each with its module."""
+    app_names = _app_names(folder, folder.imported(script)[0])
+    scopes = code_of(folder, script, folder.tree(script).body).items()
+    return [(name, call) for name, scope in scopes for call in server_calls(folder.tree(name), scope, app_names)]
+
+
+def code_of(folder: Folder, script: str, statements: list[ast.stmt]) -> dict[str, ast.Module]:
+    """By module: some statements of a script, and the functions and classes that they lead to."""
     modules = folder.imported(script)[0]
-    app_names = _app_names(folder, modules)
     definitions = [
         (name, one)
         for name in modules
         for one in folder.tree(name).body
         if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
     ]
-    code: list[tuple[str, ast.stmt]] = [(script, one) for one in folder.tree(script).body]
+    code: list[tuple[str, ast.stmt]] = [(script, one) for one in statements]
     code = [one for one in code if one not in definitions]
     for _, statement in code:  # grows by the functions and classes that it mentions
         mentioned = names_in(statement)
         code += [(name, one) for name, one in definitions if one.name in mentioned]
         definitions = [(name, one) for name, one in definitions if one.name not in mentioned]
-    scopes = {name: ast.Module([one for its, one in code if its == name], []) for name in dict(code)}
-    return [
-        (name, call) for name, scope in scopes.items() for call in server_calls(folder.tree(name), scope, app_names)
-    ]
+    return {name: ast.Module([one for its, one in code if its == name], []) for name in dict(code)}
 
 
 def launchers(folder: Folder) -> list[str]:
-    """The scripts whose `__main__` block starts a server."""
+    """The scripts that start a server which idunno supports."""
+    return [name for name in possible_launchers(folder) if run_calls(folder, name)]
+
+
+def possible_launchers(folder: Folder) -> list[str]:
     names = (name for name in folder.files if name.endswith(".py") and not TESTS.search(name))
-    likely = (name for name in names if re.search(r"\b(run|serve|serve_forever|run_simple)\(", folder.text(name)))
-    return [name for name in likely if main_block(folder.tree(name)) and run_calls(folder, name)]
+    signs = re.compile(r"(?i)\b(run\w*|serve\w*|\w+server|listen)\(")
+    return [name for name in names if name.endswith("__main__.py") or signs.search(folder.text(name))]
+
+
+def prepares_a_server(folder: Folder, script: str, *, is_imported: bool) -> bool:
+    """Whether a script starts any server, and does more than its import and that call would."""
+    tree = folder.tree(script)
+    statements = main_block(tree) if is_imported else tree.body
+    code = code_of(folder, script, [*statements, *_entry_points(folder, script)])
+    nodes = ast.walk(code.get(script, ast.Module([], [])))
+    lines = [ast.unparse(one) for one in nodes if isinstance(one, ast.Expr | ast.Assign | ast.AugAssign)]
+    starts = [line for line in lines if _ANY_SERVER.search(line)]
+    others = [line for line in lines if line not in starts and not _WITHOUT_EFFECT.match(line)]
+    return bool(starts) and (bool(others) or any("thread" in line for line in starts))
+
+
+def _entry_points(folder: Folder, script: str) -> Iterator[ast.stmt]:
+    """A mention of each function of the module that pyproject.toml makes a command of."""
+    text = folder.text("pyproject.toml") if "pyproject.toml" in folder.files else ""
+    for module, function in re.findall(r"""= *["']([\w.]+):(\w+)["']""", text):
+        if script in modules_named(folder, ("", "src"), module):
+            yield ast.Return(ast.Name(function))
 
 
 def _app_names(folder: Folder, modules: list[str]) -> set[str]:

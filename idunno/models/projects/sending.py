@@ -63,7 +63,7 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
     words |= certain | passed | given
     words |= {word.removeprefix("file:").partition("?")[0] for word in words}  # a URI of SQLite
     found, read = {*modules, *{model_toml.NAME} & folder.files.keys()}, set[str]()
-    found |= _small_files_by_stem(folder, modules, words)
+    found |= _small_files(folder, modules, words, certain)
     while True:
         ends = {re.split(r"[/\\]", word)[-1].lower() for word in words}
         found |= {name for name in folder.files if posixpath.basename(name).lower() in ends}
@@ -77,15 +77,17 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
         patterns = {word for word in words if "/" in word} & folder.folders
 
 
-def _small_files_by_stem(folder: Folder, modules: Sequence[str], words: set[str]) -> set[str]:
-    """Code may add a file's suffix in a way that is not followed, also to its own name."""
+def _small_files(folder: Folder, modules: Sequence[str], words: set[str], opened: set[str]) -> set[str]:
+    """Those that are named in part: the code or a library adds the suffix, or reads a package."""
     stems = {posixpath.basename(word) for word in words}
-    own = {name.removesuffix(".py") for name in modules}
     suffixes = {word.lstrip("*.") for word in words}
+    packages = tuple(f"/{word.replace('.', '/')}" for word in words if re.fullmatch(r"\w+(\.\w+)+", word))
     found = set()
     for name, path in folder.files.items():
         stem, _, suffix = name.rpartition(".")
-        is_named = suffix in suffixes and (posixpath.basename(stem) in stems or stem in own)
+        is_composed = suffix in suffixes and (posixpath.basename(stem) in stems or f"{stem}.py" in modules)
+        is_shelf = suffix == "db" and stem in opened
+        is_named = is_composed or is_shelf or f"/{posixpath.dirname(name)}".endswith(packages)
         if is_named and not _WRITTEN.search(name) and path.stat().st_size <= SMALL_BYTES_MAX:
             found.add(name)
     return found

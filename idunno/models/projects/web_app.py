@@ -23,7 +23,8 @@ from idunno.models.kinds.launch import START_SINCE, Launch, Start
 from idunno.models.kinds.usage import used_files
 from idunno.models.projects import scripts, sending, starting
 from idunno.models.projects.apps import App, json_routes
-from idunno.models.projects.differences import Declarations
+from idunno.models.projects.declarations import Declarations
+from idunno.models.projects.differences import Given, differences
 from idunno.models.projects.folder import TESTS, Folder, Import, joined, parents
 from idunno.models.projects.known_packages import IMPORTS
 from idunno.models.projects.options import ProjectOptions
@@ -43,27 +44,27 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     env, secrets = {**settings.env, **options.env}, _text_of(options.env_file)
     choice = starting.choose(folder, app, env, is_named=bool(options.web))
     declared = Declarations(folder, app, choice, env)
-    values = [*env.values(), *(value for _, value in declared.variables().values()), *re.findall(r"[\w.]+", secrets)]
-    entries = dict.fromkeys(filter(None, [app.file, choice.script]))
-    modules = list(dict.fromkeys(name for entry in entries for name in scripts.reached(folder, entry, values)))
-    needs = [need for entry in entries for need in folder.imported(entry)[1]]
-    # This search also follows pickles, and imports that need the code's own changes of sys.path.
-    sources = {name: path for name, path in folder.files.items() if name.endswith(".py") or _MODEL.fullmatch(name)}
-    used = [name for name in used_files(sources, modules, set(sources)) if name.endswith(".py")]
-    used = [name for name in used if name in modules or not TESTS.search(name)]
+    modules = _modules(declared, [*env.values(), *re.findall(r"[\w.]+", secrets)])
+    used = _used(folder, modules)
     code = CodePaths({name: folder.tree(name) for name in used})
     marked = CodePaths({f"{_BY_FILE}/{name}": folder.tree(name) for name in modules})
-    launch = _launch(folder, app, needs, marked)
-    given = {*env, *options.access.secret_names, *re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)}
-    differences = declared.differences(modules, given, settings.timeout_s, has_env_file=bool(options.env_file))
-    start = replace(_start(choice, launch), pythons=declared.pythons(), differences=differences)
+
+    needs = [need for entry in _entries(declared) for need in folder.imported(entry)[1]]
+    launch = _launch(folder, app, needs, marked, declared.python_path())
+    variables = {*env, *options.access.secret_names, *re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)}
+    given = Given(variables, bool(options.env_file), settings.timeout_s, launch.directory)
+    differing = differences(declared, modules, given)
+    start = replace(
+        _start(choice, launch), pythons=declared.pythons(), differences=tuple(one.stored for one in differing)
+    )
     launch = replace(launch, workers=choice.server.workers, start=start)
+
     named = sending.named_files(folder, used, code, [*env.values(), *start.arguments, secrets])
     files, left_out = sending.choose_files(folder, named, only_named=only_named)
     sent = {file.name: file for file in (*files, *toml_files(folder.root / model_toml.NAME))}
 
     notes = [_serving(app, choice, launch.directory, settings.threads)]
-    lacks = list(_unsent(folder.skipped | left_out, code))
+    lacks = [*(one.text for one in differing), *_unsent(folder.skipped | left_out, code)]
     for path, name in _absent(folder, marked, launch.directory):
         if same := _meant(folder, app, name, list(sent)):
             sent[name] = model_file(folder.files[same], name)
@@ -81,6 +82,24 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     version = 0 if app.expression else START_SINCE  # an earlier worker could not even import it
     found = FoundModel(WEB, files, notes, machine_version=version, left_out=left_out, warnings=lacks, modules=modules)
     return found, launch
+
+
+def _entries(declared: Declarations) -> list[str]:
+    return list(dict.fromkeys(filter(None, [declared.app.file, declared.choice.script])))
+
+
+def _modules(declared: Declarations, given: Sequence[str]) -> list[str]:
+    """Those that the app runs. `given`: the values of the deployer's variables."""
+    values = [*given, *(value for _, value in declared.variables().values())]
+    reached = (name for entry in _entries(declared) for name in scripts.reached(declared.folder, entry, values))
+    return list(dict.fromkeys(reached))
+
+
+def _used(folder: Folder, modules: Sequence[str]) -> list[str]:
+    """Also the modules of pickles, and of imports that need the code's own changes of sys.path."""
+    sources = {name: path for name, path in folder.files.items() if name.endswith(".py") or _MODEL.fullmatch(name)}
+    used = [name for name in used_files(sources, modules, set(sources)) if name.endswith(".py")]
+    return [name for name in used if name in modules or not TESTS.search(name)]
 
 
 def _text_of(env_file: Path | None) -> str:
@@ -101,7 +120,12 @@ def _serving(app: App, choice: Choice, directory: str, threads: int) -> str:
 
 
 def _start(choice: Choice, launch: Launch) -> Start:
-    start = Start(choice.script, serves_named=choice.serves_named, threads=choice.server.threads)
+    start = Start(
+        choice.script,
+        serves_named=choice.serves_named,
+        is_taken_at_bind=choice.is_taken_at_bind,
+        threads=choice.server.threads,
+    )
     if not choice.script:
         return start
     if choice.command is not None and choice.server.program == PYTHON and choice.command.file == choice.script:
@@ -118,7 +142,7 @@ def _start(choice: Choice, launch: Launch) -> Start:
     return start
 
 
-def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths) -> Launch:
+def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths, python_path: Sequence[str]) -> Launch:
     """The module's name follows from its imports, and the working directory from its paths."""
     module = app.file.removesuffix(".py").removesuffix("/__init__")
     if any(not one.name for one in needs):
@@ -148,7 +172,7 @@ def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths) 
     # `import logging` does not mean a package's own logging.py.
     libraries = {*sys.stdlib_module_names, *IMPORTS, "celery", "redis"}
     roots = [one.root for one in needs if not one.is_relative and one.name not in libraries]
-    path = tuple(dict.fromkeys([base, *roots, directory, ""]))
+    path = tuple(dict.fromkeys([base, *python_path, *roots, directory, ""]))
     name = module.removeprefix(f"{base}/").replace("/", ".")
     if folder.module(module) != app.file or "." in posixpath.basename(module):
         name = app.file  # no import reaches it, as with app.py beside the package app/

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_NAME: Final = r"(?:key|secret|token(?!izer|s)|pass|pwd|auth|cred|bearer|dsn|salt|webhook)"
+_NAME: Final = r"(?:key|secret|token(?!izer|s)|pass|pwd|_pw|private|signing|auth|cred|bearer|dsn|salt|webhook)"
 _VALUE: Final = re.compile(
     rf"""(?i)((?:{_NAME}[\w-]{{0,40}}["'\]]*\s*[=:,]|-[\w-]{{0,40}}{_NAME}[\w-]{{0,40}} | -(?:u|-user) (?=\S+:))"""
     r"""\s*(?:["']?(?:bearer|basic|token) )?)\S+"""

@@ -10,8 +10,9 @@ from typing import Final
 from idunno.models.starts.shell import ASSIGNMENT, Words
 
 _HOUSEKEEPING: Final = re.compile(
-    r"(useradd|adduser|groupadd|addgroup|usermod|chown|chmod|set|cd|ls|pwd|sleep|wait|exit|true|trap|test|\[\[?|:)( .*)?"
-    r"|(echo|printf)\b[^>]*|\S+ --version|(source|\.) \S*activate|(python[\d.]* -m )?(venv|virtualenv|compileall) .*"
+    r"(useradd|adduser|groupadd|addgroup|usermod|chown|chmod|set|cd|ls|pwd|sleep|wait|exit|true|trap|case|test|\[\[?|:)( .*)?"
+    r"|(echo|printf)\b[^>]*|\S+ --version|\S+ cache (purge|clean|clear).*"
+    r"|(source|\.) \S*activate|(python[\d.]* -m )?(venv|virtualenv|compileall) .*"
     r"|(apt|apt-get|apk|yum|dnf) (-\S+ )*(update|upgrade|clean|autoremove|purge|remove|del)\b.*"
     r"|rm( -\w+)*( (/var|/tmp|/root|~|\$\w*CACHE)\S*)+|mkdir( -p)? /(\w+|usr/src/\w+)/?"
     r"|(uv|poetry|pipenv|pdm) (sync|install|config|lock|export|venv|requirements)( (?!--(all-|with |extra|group)|-E)\S+)*"

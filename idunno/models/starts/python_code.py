@@ -10,11 +10,11 @@ from typing import Final, TypeGuard
 from idunno.models.starts.servers import Option
 
 _SERVERS: Final = re.compile(
-    r"uvicorn(\.\w+)?\.(run|Config)|waitress\.serve|bottle\.run|hypercorn\.asyncio\.serve|gevent\.pywsgi\.WSGIServer"
+    r"uvicorn(\.\w+)?\.(run|Config)|waitress[.\w]*\.(serve|create_server)|bottle\.run|hypercorn\.asyncio\.serve|gevent\.pywsgi\.WSGIServer"
     r"|werkzeug(\.serving)?\.run_simple|wsgiref\.simple_server\.make_server"
 )
 """The calls that runtimes/web/run_calls.py takes an app from, besides an app's own `run`."""
-_OF_THE_CALL: Final = ("threads", "threaded", "server", "plugins", "config", "load_dotenv", "shutdown_trigger")
+_OF_THE_CALL: Final = ("debug", "threads", "threaded", "server", "plugins", "config", "load_dotenv", "shutdown_trigger")
 """The arguments of a run call that take effect when it runs."""
 
 
@@ -48,10 +48,15 @@ def _is_own_run(function: ast.expr, call: ast.Call, app_names: set[str]) -> bool
     return has_address or bool(app_names & names_in(function.value))
 
 
-def call_options(source: str, call: ast.Call, env: Mapping[str, str]) -> Iterator[Option]:
+def call_options(source: str, tree: ast.Module, call: ast.Call, env: Mapping[str, str]) -> Iterator[Option]:
+    values: dict[str, str] = {}
+    for node in ast.walk(tree):
+        match node:
+            case ast.Assign([ast.Name(name)], value):
+                values[name] = name if name in values else _value(value, values, env)  # only if set once
     for keyword in call.keywords:
-        if keyword.arg is not None and keyword.arg not in _OF_THE_CALL:
-            yield Option(source, keyword.arg, _value(keyword.value, {}, env), ast.unparse(keyword))
+        if keyword.arg not in _OF_THE_CALL:
+            yield Option(source, keyword.arg or "", _value(keyword.value, values, env), ast.unparse(keyword))
 
 
 def gunicorn_options(source: str, tree: ast.Module, env: Mapping[str, str]) -> Iterator[Option]:
@@ -130,4 +135,6 @@ def _value(node: ast.expr, values: Mapping[str, str], env: Mapping[str, str]) ->
             return _value(inner, values, env)
         case ast.Call(function, [ast.Constant(str(name)), default]) if "env" in ast.unparse(function):
             return env.get(name) or _value(default, values, env)
+        case ast.BinOp() if any("cpu_count" in values.get(name, "") for name in names_in(node)):
+            return "cpu_count"
     return ast.unparse(node)

@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+DECLARES: Final = "the project declares Python"
 _QUOTED: Final = r"""\s*=\s*["']([^"'\n]+)["']"""
 PATTERNS: Final = {
     ".python-version": r"^(?:c?python[-@]?)?(\d\.\d+)",
@@ -42,8 +43,7 @@ def unmet(declared: Mapping[str, str]) -> list[str]:
         if not allows(wanted, own):
             sources.setdefault(wanted, []).append(source)
     return [
-        f"{', '.join(files)}: the project declares Python {wanted}, but idunno runs on Python {own}"
-        for wanted, files in sources.items()
+        f"{', '.join(files)}: {DECLARES} {wanted}, but idunno runs on Python {own}" for wanted, files in sources.items()
     ]
 
 

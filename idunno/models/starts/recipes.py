@@ -5,7 +5,9 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from typing import Literal
 
 import msgspec
 
@@ -18,6 +20,7 @@ class Recipe:
 
     source: str
     """The file that declares it."""
+    kind: Literal["image", "service", "platform", "script"]
     command: Words = ()
     entrypoint: Words = ()
     env: dict[str, str] = field(default_factory=dict)
@@ -28,6 +31,8 @@ class Recipe:
     """The image or the platform's runtime that it runs on."""
     dockerfile: str = ""
     """The one that builds a service's image."""
+    build_target: str = ""
+    build_arguments: dict[str, str] = field(default_factory=dict)
     build_steps: list[Words] = field(default_factory=list)
     volumes: list[str] = field(default_factory=list)
     env_files: list[str] = field(default_factory=list)
@@ -42,7 +47,7 @@ def in_shell(text: str) -> Words:
 
 
 def of_procfile(source: str, text: str) -> Recipe:
-    recipe = Recipe(source)
+    recipe = Recipe(source, "platform")
     for line in lines_of(text):
         name, _, command = line.partition(":")
         if name.strip() == "web":
@@ -52,24 +57,26 @@ def of_procfile(source: str, text: str) -> Recipe:
     return recipe
 
 
-def of_dockerfile(source: str, text: str) -> Recipe:
-    """All stages count, since the last one usually copies what the others have built."""
-    recipe, arguments, stages = Recipe(source), dict[str, str](), dict[str, str]()
-    for line in lines_of(text):
+def of_dockerfile(source: str, text: str, service: Recipe | None = None) -> Recipe:
+    """As `service` builds it. Earlier stages count, since the last one copies what they build."""
+    recipe, arguments, stages = Recipe(source, "image"), dict[str, str](), dict[str, str]()
+    service = service or recipe
+    for line in _without_documents(lines_of(text)):
         instruction, _, rest = line.expandtabs().partition(" ")
         rest = re.sub(r"^\s*(--\S+\s+)*", "", rest)
         exec_form = _exec_form(rest)
         words = [expanded(word, arguments | recipe.env) for word in exec_form or words_of(rest)]
         match instruction.upper(), words:
+            case "FROM", _ if service.build_target in stages:
+                break
             case "FROM", [image, *_]:
                 recipe.base = stages[words[-1]] = stages.get(image, image)
             case "ARG", _:
-                arguments |= assignments(words)
+                arguments |= assignments(words) | service.build_arguments
             case "WORKDIR", [path]:
                 recipe.workdir = _inside(recipe, path)
             case "COPY" | "ADD", [*origins, target] if "--from" not in line:
                 recipe.copies += [(origin, _inside(recipe, target)) for origin in origins]
-                recipe.build_steps += [("ADD", origin) for origin in origins if "://" in origin]
             case "ENV", [name, *value] if "=" not in name:
                 recipe.env[name] = " ".join(value)
             case "ENV", _:
@@ -85,6 +92,17 @@ def of_dockerfile(source: str, text: str) -> Recipe:
             case "CMD", _:
                 recipe.command = in_shell(rest) if exec_form is None else exec_form
     return recipe
+
+
+def _without_documents(lines: list[str]) -> Iterator[str]:
+    """The body of a here-document has no instructions."""
+    end = ""
+    for line in lines:
+        if not end:
+            yield line
+            end = found[1] if (found := re.search(r"""(?<!<)<<-?["']?([A-Za-z]\w*)""", line)) else ""
+        elif line == end:
+            end = ""
 
 
 def _exec_form(text: str) -> Words | None:

@@ -43,7 +43,7 @@ _HARMLESS: Final = re.compile(
     # Where it listens, what it logs, and how it manages connections and processes.
     r"host(name)?|port|bind|listen(er)?|uds|fd|(http_|unix_|chmod_)?socket|http|reuse_port|backlog|loop|ws\w*"
     r"|\w*log(?!in)\w*|capture_output|enable_(stdio_inheritance|threads)|(no_)?use_colors|quiet|ident|statsd_\w+"
-    r"|(no_?|use_)?(reload|debugger)\w*|debug|preload(_app)?|lazy_apps|master|vacuum|die_on_term|daemon|pid(file)?"
+    r"|(no_?|use_)?(reload|debugger)\w*|no_debug|preload(_app)?|lazy_apps|master|vacuum|die_on_term|daemon|pid(file)?"
     r"|\w*keep_?alive|\w*graceful\w*|\w*max_requests\w*|worker_(tmp_dir|connections)|(proc_)?name|user|group|umask"
     r"|proxy_headers|(no_)?(server|date)_header|with_threads|interface|allow_unsafe_werkzeug|tmp_upload_dir"
 )
@@ -106,7 +106,7 @@ def invocation(source: str, words: Words) -> Invocation | None:
         program, rest = _program(word), words[at + 1 :]
         if program == PYTHON:
             return _of_python(source, rest)
-        if program in _THREADS:
+        if program in _THREADS and program != "runserver":  # that is an argument of manage.py
             return _of_server(source, program, rest)
         if word.endswith(".py") and (at == 0 or words[at - 1] == "run") and words[0] != "streamlit":
             return _of_python(source, words[at:])
@@ -138,6 +138,8 @@ def _of_python(source: str, words: Words) -> Invocation | None:
         if not re.fullmatch(r"-[uBqs]+", flag):
             options.append(Option(source, flag, value, f"python {flag} {value}".strip()))
     match rest:
+        case ["-m", "runserver", *_]:
+            return Invocation(PYTHON, tuple(rest), tuple(options))
         case ["-m", name, *arguments] | [_, "runserver" as name, *arguments] if name in _THREADS:
             server = _of_server(source, name, tuple(arguments))
             positional = server.arguments if rest[0] == "-m" else (rest[0],)

@@ -18,7 +18,7 @@ def recipes_in(source: str, text: str) -> list[Recipe]:
     try:
         document = _mapping(yaml.safe_load(text))
     except (yaml.YAMLError, ValueError, RecursionError) as error:
-        return [Recipe(source, error=one_line(getattr(error, "problem", None) or type(error).__name__))]
+        return [Recipe(source, "platform", error=one_line(getattr(error, "problem", None) or type(error).__name__))]
     services = document.get("services")
     if isinstance(services, dict):
         return [_of_compose(source, _mapping(one)) for one in list(services.values())[:SERVICES_MAX]]
@@ -32,6 +32,7 @@ def recipes_in(source: str, text: str) -> list[Recipe]:
 def _of_compose(source: str, service: dict[Any, Any]) -> Recipe:
     recipe = Recipe(
         source,
+        "service",
         command=_words(service.get("command")),
         entrypoint=_words(service.get("entrypoint")),
         env=_variables(service.get("environment")),
@@ -42,6 +43,8 @@ def _of_compose(source: str, service: dict[Any, Any]) -> Recipe:
     if build := service.get("build"):
         context = _text(_mapping(build).get("context", build))
         recipe.dockerfile = _beside(source, context, _text(_mapping(build).get("dockerfile", "Dockerfile")))
+        recipe.build_target = _text(_mapping(build).get("target"))
+        recipe.build_arguments = _variables(_mapping(build).get("args"))
     else:
         recipe.base = _text(service.get("image"))
     for volume in _items(service.get("volumes")):
@@ -53,7 +56,7 @@ def _of_compose(source: str, service: dict[Any, Any]) -> Recipe:
 
 def _of_render(source: str, service: dict[Any, Any]) -> Recipe:
     env = {_text(one.get("key")): _text(one.get("value")) for one in map(_mapping, _items(service.get("envVars")))}
-    recipe = Recipe(source, in_shell(_text(service.get("startCommand"))), env=env)
+    recipe = Recipe(source, "platform", in_shell(_text(service.get("startCommand"))), env=env)
     recipe.build_steps += commands_of(_text(service.get("buildCommand")))
     if python := env.pop("PYTHON_VERSION", ""):
         recipe.base = f"python:{python}"
@@ -66,7 +69,7 @@ def _of_render(source: str, service: dict[Any, Any]) -> Recipe:
 
 def _of_app_engine(source: str, document: dict[Any, Any]) -> Recipe:
     command, runtime = in_shell(_text(document.get("entrypoint"))), _text(document.get("runtime"))
-    return Recipe(source, command, env=_variables(document.get("env_variables")), base=runtime)
+    return Recipe(source, "platform", command, env=_variables(document.get("env_variables")), base=runtime)
 
 
 def _beside(source: str, *parts: str) -> str:

@@ -20,7 +20,7 @@ _TOKEN: Final = re.compile(
     r"|(?P<operator>[;&|]+)"
     rf"""|(?:{_SUBSTITUTION}|"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s;&|<>])+"""
 )
-_KEYWORDS: Final = ("if", "then", "else", "elif", "fi", "while", "until", "do", "done", "esac", "!", "{", "}")
+_KEYWORD: Final = re.compile(r"if|then|else|elif|fi|while|until|do|done|esac|[!{}]|[^(=]+\)")  # or a label of `case`
 
 
 def lines_of(text: str) -> list[str]:
@@ -37,7 +37,7 @@ def commands_of(text: str) -> Iterator[Words]:
                 if words:
                     yield tuple(words)
                 words = []
-            elif not token["skipped"] and (words or token[0] not in _KEYWORDS):
+            elif not token["skipped"] and (words or not _KEYWORD.fullmatch(token[0])):
                 words.append(" ".join(words_of(token[0])))
 
 

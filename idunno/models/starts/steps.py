@@ -36,7 +36,7 @@ class Shell:
         self.exported: dict[str, tuple[str, str]] = {}
         """The source and the value of each variable that the command itself sets."""
         self._variables, self._read_script = dict(variables), read_script
-        self._directory, self._scripts = "", 0
+        self._directory, self._scripts, self._exports_all = "", 0, False
 
     def steps(self, source: str, words: Words) -> Iterator[Step]:
         match self._without_prefixes(source, words):
@@ -46,6 +46,8 @@ class Shell:
                 self._variables |= assignments(names)
                 for name in (one.partition("=")[0] for one in names):
                     self.exported[name] = source, self._variables.get(name, "")
+            case ("set", flags, *more) if "a" in flags or "allexport" in more:
+                self._exports_all = flags.startswith("-")
             case ("cd", directory):
                 if "$" not in directory:  # else it is the script's own folder, as a rule
                     self._directory = posixpath.join(self._directory, directory)
@@ -58,8 +60,9 @@ class Shell:
         while rest and (ASSIGNMENT.fullmatch(rest[0]) or posixpath.basename(rest[0]) in _WRAPPERS):
             own |= assignments([rest.pop(0)])
         self._variables |= own
-        if rest:
-            self.exported |= {name: (source, value) for name, value in own.items()}
+        for name, value in own.items():
+            if rest or self._exports_all or name in self.exported:
+                self.exported[name] = source, value
         return tuple(rest)
 
     def _fields(self, word: str) -> Words:

@@ -7,6 +7,7 @@ that never ends may lack it.
 from __future__ import annotations
 
 import concurrent.futures.thread
+import math
 import queue
 import sys
 import threading
@@ -14,6 +15,8 @@ import traceback
 from types import FrameType
 from typing import Final
 
+PERMANENT_S: Final = 900.0
+"""A thread that has worked for so long is unlikely to end within a drain."""
 _WAITS_FOR_WORK: Final = queue.Queue.get.__code__
 _TASK_OF_A_POOL: Final = concurrent.futures.thread._WorkItem.run.__code__
 
@@ -23,15 +26,15 @@ class AppThreads:
 
     def __init__(self, folder: str) -> None:
         self._folder = f"{folder}/"
-        self._permanent = self._working()
-        """Those that have worked ever since the start, such as a loop that polls."""
+        self._since_s = dict.fromkeys(self._working(), -math.inf)
+        """Since when each has worked. One that has ever since the start is a permanent loop."""
         self._were_busy = False
 
-    def are_busy(self) -> bool:
+    def are_busy(self, now_s: float) -> bool:
         """False only the second time that none works: a thread may be between two tasks."""
-        working = self._working()
-        self._permanent &= working
-        were_busy, self._were_busy = self._were_busy, bool(working - self._permanent)
+        self._since_s = {one: self._since_s.get(one, now_s) for one in self._working()}
+        were_busy = self._were_busy
+        self._were_busy = any(now_s - since_s < PERMANENT_S for since_s in self._since_s.values())
         return were_busy or self._were_busy
 
     def _working(self) -> set[threading.Thread]:

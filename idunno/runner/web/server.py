@@ -194,7 +194,7 @@ class WebServer:
             self._answer_if_ready(call, is_due=True)
         busy_s = min(cpu_s - self._cpu_s, now_s - self._tick_s)  # waiting for a database is no load
         has_requests = bool(self._calls or self._running)
-        self._is_ticking = has_requests or self._threads.are_busy()
+        self._is_ticking = has_requests or self._threads.are_busy(now_s)
         self._respond(0, calls=CallLoad(self._ended_s[:REQUESTS_MAX], busy_s, 0.0))
         is_hung = self._hung >= min(HUNG_MAX, self._app.threads)
         alive_s = now_s - self._timeout_s if is_hung else now_s if has_requests else 0.0

@@ -15,6 +15,8 @@ from idunno.runtimes.web.after_import import patch_modules
 Scope: TypeAlias = dict[str, Any]
 PREFIX: Final = "idunno.prefix"
 """The key of a scope with what its path lacks."""
+_IS_HIDDEN: Final = "idunno.hidden"
+"""The key of a scope whose `root_path` lacks the prefix too."""
 _WRAPPERS_MAX: Final = 50
 
 
@@ -29,7 +31,10 @@ def install() -> None:
             "quart.asgi": _quart,
             "django.core.handlers.base": _django_views,
             "django.core.handlers.wsgi": _django_wsgi,
-            "django.core.handlers.asgi": _django_asgi,
+            "django.core.handlers.asgi": lambda module: _hide_from(module.ASGIHandler),
+            "litestar.app": lambda module: _hide_from(module.Litestar),
+            "asgiref.wsgi": lambda module: _wsgi_adapter(module.WsgiToAsgiInstance),
+            **dict.fromkeys(("a2wsgi.wsgi", "starlette.middleware.wsgi", "uvicorn.middleware.wsgi"), _wsgi_adapter),
         }
     )
 
@@ -37,14 +42,44 @@ def install() -> None:
 def _missing(scope: Scope) -> str:
     """The prefix, unless the app has replaced `root_path` by one of its own."""
     prefix: str = scope.get(PREFIX, "")
-    return prefix if scope.get("root_path", "").startswith(prefix) else ""
+    return prefix if _IS_HIDDEN in scope or scope.get("root_path", "").startswith(prefix) else ""
+
+
+def _hidden(scope: Scope) -> Scope:
+    """The scope as at the app's own address, which suits any router. URLs use `app_root_path`."""
+    if not (prefix := _missing(scope)) or _IS_HIDDEN in scope:
+        return scope
+    return {"app_root_path": prefix, **scope, "root_path": scope["root_path"].removeprefix(prefix), _IS_HIDDEN: True}
 
 
 def _restored(scope: Scope) -> Scope:
     """The scope as ASGI specifies it."""
     if not (prefix := _missing(scope)):
         return scope
-    return scope | {"path": prefix + scope["path"], "raw_path": prefix.encode() + scope["raw_path"], PREFIX: ""}
+    paths = {"path": prefix + scope["path"], "root_path": prefix + scope["root_path"].removeprefix(prefix)}
+    return scope | paths | {PREFIX: ""}
+
+
+def _hide_from(app_class: Any) -> None:
+    call = app_class.__call__
+
+    async def call_without_prefix(app: Any, scope: Scope, receive: Any, send: Any) -> None:
+        await call(app, _hidden(scope), receive, send)
+
+    app_class.__call__ = call_without_prefix
+
+
+def _wsgi_adapter(owner: Any) -> None:
+    """WSGI has a variable for the prefix, so its apps need no patch."""
+    build = owner.build_environ
+
+    def build_environ(*arguments: Any) -> dict[str, Any]:
+        prefix = next(_missing(one) for one in arguments if isinstance(one, dict))
+        environ: dict[str, Any] = build(*(_hidden(one) if isinstance(one, dict) else one for one in arguments))
+        environ["SCRIPT_NAME"], environ[PREFIX] = prefix + environ["SCRIPT_NAME"], prefix
+        return environ
+
+    owner.build_environ = build_environ
 
 
 def _starlette_routes(module: Any) -> None:
@@ -53,7 +88,9 @@ def _starlette_routes(module: Any) -> None:
 
     def get_route_path(scope: Scope) -> Any:
         prefix = _missing(scope)
-        return route_path({"path": scope["path"], "root_path": scope["root_path"][len(prefix) :]} if prefix else scope)
+        return route_path(
+            {"path": scope["path"], "root_path": scope["root_path"].removeprefix(prefix)} if prefix else scope
+        )
 
     module.get_route_path = get_route_path
 
@@ -63,7 +100,7 @@ def _starlette_mounts(module: Any) -> None:
     handle = module.Mount.handle
 
     async def handle_mounted(mount: Any, scope: Scope, receive: Any, send: Any) -> None:
-        await handle(mount, scope if _is_starlette(mount.app, module.Router) else _restored(scope), receive, send)
+        await handle(mount, scope if _is_starlette(mount.app, module.Router) else _hidden(scope), receive, send)
 
     if hasattr(module, "get_route_path"):
         module.Mount.handle = handle_mounted
@@ -89,6 +126,13 @@ def _starlette_urls(module: Any) -> None:
         def path(self) -> Any:
             return super().path.removeprefix(self.prefix)
 
+        def replace(self, **parts: Any) -> Any:
+            if self.prefix and "path" in parts:
+                parts["path"] = self.prefix + parts["path"].removeprefix(self.prefix)
+            changed = super().replace(**parts)
+            changed.prefix = self.prefix
+            return changed
+
     def url(request: Any) -> Any:
         if not hasattr(request, "_url") and (prefix := _missing(request.scope)):
             request._url = URL(scope=request.scope if adds_root else _restored(request.scope))
@@ -108,21 +152,11 @@ def _django_wsgi(module: Any) -> None:
     call = module.WSGIHandler.__call__
 
     def call_without_prefix(handler: Any, environ: dict[str, Any], start_response: Any) -> Any:
-        prefix = environ.get("asgi.scope", {}).get(PREFIX, "")
+        prefix = environ.get(PREFIX, "")
         environ["SCRIPT_NAME"] = environ.get("SCRIPT_NAME", "").removeprefix(prefix)
         return call(handler, environ, start_response)
 
     module.WSGIHandler.__call__ = call_without_prefix
-
-
-def _django_asgi(module: Any) -> None:
-    call = module.ASGIHandler.__call__
-
-    async def call_without_prefix(handler: Any, scope: Scope, receive: Any, send: Any) -> None:
-        root_path = scope.get("root_path", "").removeprefix(_missing(scope))
-        await call(handler, scope | {"root_path": root_path}, receive, send)
-
-    module.ASGIHandler.__call__ = call_without_prefix
 
 
 def _django_views(module: Any) -> None:
@@ -143,7 +177,7 @@ def _restore_for_view(request: Any, *_: object) -> None:
     from django.conf import settings
     from django.urls import get_script_prefix, set_script_prefix
 
-    scope = getattr(request, "scope", None) or request.META.get("asgi.scope", {})
+    scope = getattr(request, "scope", None) or request.META
     if not (prefix := scope.get(PREFIX)) or settings.FORCE_SCRIPT_NAME is not None:
         return
     set_script_prefix(prefix + get_script_prefix())

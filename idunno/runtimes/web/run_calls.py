@@ -7,6 +7,7 @@ models/starts/python_code.py finds the same calls in a project's text.
 from __future__ import annotations
 
 import inspect
+import socket
 from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, Final
@@ -28,14 +29,28 @@ class RunCalls:
     def patches(self) -> Patches:
         return {
             "bottle": self._bottle,
+            "flask_socketio": self._socketio,
             "gevent.pywsgi": self._gevent,
             "hypercorn.asyncio": self._hypercorn,
             "quart.app": lambda module: _force(module.Quart, "run", use_reloader=False),
             "uvicorn": self._uvicorn,
-            "waitress": self._waitress,
+            "waitress.server": self._waitress,
             "werkzeug.serving": self._werkzeug,
             "wsgiref.simple_server": self._wsgiref,
         }
+
+    def take_at_bind(self) -> None:
+        """For a script with any other server. One thread is safe, whichever that is."""
+        own_bind = socket.socket.bind
+
+        def bind(sock: socket.socket, address: Any) -> None:
+            is_probe = isinstance(address, tuple) and not address[1]  # as urllib3 tests for IPv6
+            if is_probe or self._serving.has_app.is_set():
+                return own_bind(sock, address)
+            self._serve(None, 1)
+            raise SystemExit
+
+        socket.socket.bind = bind  # type: ignore[method-assign,assignment]
 
     def _serve(self, app: Any, threads: int) -> None:
         self._serving.here(self._choose(app), threads)
@@ -47,7 +62,16 @@ class RunCalls:
         module.run_simple = run_simple
 
     def _waitress(self, module: Any) -> None:
-        module.serve = lambda app, threads=_WAITRESS_THREADS, **_: self._serve(app, int(threads))
+        def create_server(application: Any, threads: int = _WAITRESS_THREADS, **_: Any) -> _Unbound:
+            return _Unbound("", 0, partial(self._serve, application, int(threads)))
+
+        module.create_server = create_server
+
+    def _socketio(self, module: Any) -> None:
+        def run(socketio: Any, app: Any, *_: Any, **__: Any) -> None:
+            self._serve(app, 0 if socketio.async_mode == "threading" else 1)
+
+        module.SocketIO.run = run
 
     def _gevent(self, module: Any) -> None:
         module.WSGIServer.serve_forever = lambda server, *_, **__: self._serve(server.application, 1)
@@ -85,7 +109,7 @@ class RunCalls:
 
 
 class _Unbound:
-    """A server of wsgiref without a socket."""
+    """A server of wsgiref or waitress without a socket."""
 
     def __init__(self, host: str, port: int, serve: Callable[[], None]) -> None:
         self.server_address = self.server_name, self.server_port = host, port
@@ -95,12 +119,13 @@ class _Unbound:
         self._serve()
 
     def server_close(self, *_: object) -> None:
-        """There is nothing to close."""
+        """There is nothing to close, and no address to print."""
 
     def __enter__(self) -> _Unbound:
         return self
 
-    __exit__ = server_close
+    run = serve_forever
+    __exit__ = close = print_listen = server_close
 
 
 def _force(owner: Any, name: str, **forced: Any) -> None:

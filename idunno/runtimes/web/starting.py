@@ -13,7 +13,7 @@ from idunno.models import model_toml
 from idunno.models.kinds.launch import Launch, Start
 from idunno.runner.web import main_thread
 from idunno.runtimes.web import importing, prefixes
-from idunno.runtimes.web.after_import import patch_modules
+from idunno.runtimes.web.after_import import Patches, patch_modules
 from idunno.runtimes.web.compat import start_stored
 from idunno.runtimes.web.host import Host
 from idunno.runtimes.web.run_calls import RunCalls
@@ -24,6 +24,11 @@ _HOW_TO_START: Final = (
     " before it starts a server: write its command into a Procfile, as in `web: python app.py --serve` or "
     "`web: gunicorn app:app`"
 )
+_NO_GREEN_THREADS: Final[Patches] = {
+    "gevent.monkey": lambda module: setattr(module, "patch_all", lambda *_, **__: None),
+    "eventlet.patcher": lambda module: setattr(module, "monkey_patch", lambda **_: None),
+}
+"""They would replace the runner's threads and sockets too. `deploy` names that as a difference."""
 
 
 def start_app(folder: Path, launch: Launch) -> Host:
@@ -32,6 +37,7 @@ def start_app(folder: Path, launch: Launch) -> Host:
         return start_stored(folder, launch)
     serving = Serving(folder, model_toml.of_folder(folder).threads)
     prefixes.install()
+    patch_modules(_NO_GREEN_THREADS)
     work = _run_script if launch.start.script else _import
     main_thread.start(partial(serving.run, partial(work, folder, launch, launch.start, serving)))
     return serving.started.result()
@@ -51,9 +57,15 @@ def _run_script(folder: Path, launch: Launch, start: Start, serving: Serving) ->
         return importing.app_in(script, launch) if start.serves_named else app
 
     importing.prepare(folder, launch)
-    patch_modules(RunCalls(serving, choose).patches())
+    run_calls = RunCalls(serving, choose)
+    patch_modules(run_calls.patches())
+    if start.is_taken_at_bind:
+        run_calls.take_at_bind()
     try:
         importing.run_as_main(script, folder, start)
+    except PermissionError as error:
+        error.add_note("if only its `__main__` block needs that, have the app imported: see `idunno docs web-apps`")
+        raise
     except SystemExit as error:
         if error.code and not serving.has_app.is_set():
             raise ModelFailed(f"{start.script} exits with {error.code!r}{_HOW_TO_START}") from None

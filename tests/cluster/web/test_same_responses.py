@@ -13,7 +13,7 @@ import pytest
 
 from idunno.models.hosted.web import BODY_BYTES_MAX
 from idunno.wire.local_user import local_actor
-from tests.cluster.harness import Cluster, free_ports, until
+from tests.cluster.harness import Cluster, free_ports, is_listening, until
 
 pytestmark = pytest.mark.cluster
 
@@ -73,11 +73,6 @@ def response(port, sent):
         if name.lower() not in ("date", "server", "connection")
     ]
     return found.status, headers, body
-
-
-def is_listening(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @pytest.fixture(scope="module")

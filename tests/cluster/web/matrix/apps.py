@@ -94,7 +94,8 @@ GUARDS = """
     class Guard:
         def __init__(self, app): self.app = app
         async def __call__(self, scope, receive, send):
-            await (fastapi.Response(None, 402) if scope.get("path") == "/v1/keys" else self.app)(scope, receive, send)
+            is_guarded = scope.get("path") in ("/v1/keys", "/v2/keys", "/old/keys")
+            await (fastapi.Response(None, 402) if is_guarded else self.app)(scope, receive, send)
     @app.middleware("http")
     async def guard(request, call_next):
         return fastapi.Response(None, 401) if request.url.path.startswith("/admin") else await call_next(request)
@@ -105,9 +106,11 @@ GUARDS = """
     v1.get("/keys")(lambda: "done")
     @v1.get("/links")
     def links(request: fastapi.Request):
-        return [request.url.path, str(request.url), str(request.url_for("static", path="a.txt"))]
+        urls = request.url, request.url.replace(path="/a"), request.url_for("static", path="a.txt")
+        return [request.url.path, *map(str, urls)]
     app.mount("/static", StaticFiles(directory="static"), "static")
-    app.mount("/old", WSGIMiddleware(old := flask.Flask("old")))
+    app.mount("/old", Guard(WSGIMiddleware(old := flask.Flask("old"))))
+    app.mount("/v2", lambda *arguments: v1(*arguments))
     old.get("/links")(lambda: [flask.request.path, flask.request.url])
 """
 QUART_GUARD = """
@@ -259,9 +262,15 @@ APPS = {
         command=UVICORN,
         files={"static/a.txt": "a"},
         paths=(
-            *("/admin/reset", "/web/guards/admin/reset", "/private", "/v1/keys"),
+            *("/admin/reset", "/web/guards/admin/reset", "/private", "/v1/keys", "/v2/keys", "/old/keys", "/v2/links"),
             *("/v1/links?page=2", "/v1/links/", "/static/a.txt", "/old/links"),
         ),
+    ),
+    "python-path": script(
+        FLASK,
+        "try: from tuned import score\nexcept ImportError: score = abs",
+        command=f"PYTHONPATH=lib {GUNICORN}",
+        files={"lib/tuned.py": "def score(x): return -x"},
     ),
     "django-wsgi": App("gunicorn -b 127.0.0.1:$PORT shop.wsgi", DJANGO, paths=DJANGO_PATHS),
     "django-asgi": App("uvicorn shop.asgi:application --port $PORT", DJANGO, paths=DJANGO_PATHS),

@@ -12,9 +12,8 @@ import pytest
 import requests
 
 import idunno
-from tests.cluster.harness import Cluster, free_ports, until
+from tests.cluster.harness import Cluster, free_ports, is_listening, until
 from tests.cluster.web.matrix.apps import APPS, FASTAPI, FLASK, QUEUED, RUN, main, script
-from tests.cluster.web.test_same_responses import is_listening
 
 pytestmark = pytest.mark.cluster
 
@@ -108,8 +107,9 @@ def test_a_script_that_ends_without_a_server_fails_its_deploy(cluster, tmp_path,
         cluster.client.deploy("ends", write(script(FLASK, main(block)), tmp_path))
 
 
-def test_a_named_app_gets_the_block_that_it_needs(cluster, tmp_path):
-    app = script(FLASK, "def score(x): return net[0] * x", main("net = [1]", "net[0] = 3"), declared_in="")
+@pytest.mark.parametrize("server", ["", "import socketserver\nsocketserver.TCPServer(('127.0.0.1', PORT), app)"])
+def test_a_named_app_gets_the_block_that_it_needs(cluster, tmp_path, server):
+    app = script(FLASK, "def score(x): return net[0] * x", main("net = [1]", "net[0] = 3", server), declared_in="")
     cluster.client.deploy("needs", write(app, tmp_path), web="app:app")
     assert responses(f"{cluster.web}/needs", ())[0][2] == 6
 

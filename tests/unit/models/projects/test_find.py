@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pickle
 import shlex
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,43 +16,19 @@ from idunno.client.sources.provenance import fingerprint_of_files
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.folders import ENTRY, LFS_POINTER
 from idunno.models.kinds.launch import Launch, launch_in
-from idunno.models.kinds.repositories import Choices
 from idunno.models.projects import sending
-from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
+from tests.unit.models.projects.finding import PREDICT, Files, _in_a_project, contents, find, sent  # noqa: F401
 
-Files = Mapping[str, str | bytes]
 TOY = "from fastapi import FastAPI\napp = FastAPI()\n"
 APP = TOY + "@app.post('/predict')\ndef predict(row: Row):\n    return model.predict(row)\n"
 FACTORY = "import flask\ndef create_app(name='a'):\n    made = flask.Flask(name)\n    return made\n"
 MODEL = pickle.dumps({"sklearn.linear_model": 1, "_sklearn_version": "1.3.2"})
-PREDICT = "def predict(batch):\n    return batch\n"
-
-
-@pytest.fixture(autouse=True)
-def _in_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "project").mkdir()
-    monkeypatch.chdir(tmp_path / "project")
-
-
-def find(files: Files, path: str = ".", **options: Any) -> FoundModel:
-    for name, content in files.items():
-        Path(name).parent.mkdir(parents=True, exist_ok=True)
-        Path(name).write_bytes(content if isinstance(content, bytes) else content.encode())
-    return find_project(Path(path), "", Choices(), ProjectOptions(model="churn", **options))
-
-
-def contents(found: FoundModel) -> dict[str, bytes]:
-    return {file.name: file.path.read_bytes() if file.path else file.content for file in found.files}
 
 
 def launch(found: FoundModel) -> Launch:
     """Without the start, which test_starts.py covers."""
     return replace(launch_in(contents(found)[ENTRY]), start=None)
-
-
-def sent(found: FoundModel) -> set[str]:
-    return contents(found).keys() - {ENTRY, "requirements.txt"}
 
 
 def follow(message: object) -> list[FoundModel]:

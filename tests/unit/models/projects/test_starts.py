@@ -11,7 +11,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.models.starts import pythons, recipes, servers
 from idunno.models.starts.steps import Shell
-from tests.unit.models.projects.test_find import PREDICT, _in_a_project, contents, find, sent  # noqa: F401
+from tests.unit.models.projects.finding import PREDICT, _in_a_project, contents, find, sent  # noqa: F401
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 FLASK = "import flask\napp = flask.Flask(__name__)\n"
@@ -77,6 +77,8 @@ def test_a_server_imports_the_app_with_its_workers_and_threads(command, files, w
     [
         ({}, "", "app.py"),
         ({}, "app:app", "app.py"),
+        ({"wsgi.py": "from app import app"}, "", "app.py"),
+        ({"app.py": FLASK, "run.py": "import app, waitress\nwaitress.serve(app.app)"}, "", "run.py"),
         ({"app.py": FLASK + "def main(): app.run()\n" + MAIN + "main()"}, "", "app.py"),
         ({"app.py": FLASK + "def unused(): app.run()\n" + MAIN + "train()"}, "", ""),
         ({"app.py": FASTAPI + MAIN + "asyncio.run(train())"}, "", ""),
@@ -95,6 +97,11 @@ def test_a_script_runs_if_it_is_the_apps_start(files, web, script):
 def test_a_named_app_is_served_beside_the_one_that_its_script_runs():
     files = {"app.py": FLASK + "admin = flask.Flask('a')\n" + MAIN + "app.run()"}
     assert [launch(files, web=f"app:{name}").start.serves_named for name in ("app", "admin")] == [False, True]
+
+
+def test_of_two_servers_the_one_with_fewer_threads_is_followed():
+    start = launch({"start.sh": "if [ $LIVE ]; then gunicorn app:app; else flask run; fi"}).start
+    assert (start.threads, len(start.differences)) == (1, 1)
 
 
 def test_a_run_call_has_its_workers():
@@ -123,6 +130,16 @@ def test_a_plain_project_has_no_warning(encoding):
         ({"Dockerfile": 'VOLUME ["/app/index"]' + CMD}, "/app/index"),
         ({"Dockerfile": "FROM pytorch/pytorch" + CMD}, "pytorch/pytorch"),
         ({"Dockerfile": "CMD make serve"}, "make serve"),
+        ({"prod.json": "", "Dockerfile": "COPY prod.json config.json" + CMD}, "prod.json"),
+        ({"app.py": SCRIPT + "\nos.environ['HOST']", "Dockerfile.latest": "ENV HOST=a" + CMD}, "HOST=a"),
+        ({"Procfile": "web: django-admin runserver"}, "runserver"),
+        ({"Procfile": "web: flask run --debug"}, "--debug"),
+        ({"start.sh": "set -a\nLIMIT=2\ngunicorn app:app"}, "LIMIT=2"),
+        ({"app.service": "ExecStart=gunicorn app:app"}, "not read"),
+        ({"serve.py": "from app import app\nfrom waitress import serve\nserve(app, threads=1)"}, "__main__"),
+        ({"app.py": FASTAPI + MAIN + "uvicorn.run(app, **options)"}, "options"),
+        ({"app.py": "from gevent import monkey\nmonkey.patch_all()\n" + FLASK}, "patch_all"),
+        ({"pyproject.toml": "scripts.a = 'app:a'", "app.py": FLASK + "def a(): load(); app.run()"}, "__main__"),
         ({"packages.txt": "libgl1\n"}, "libgl1"),
         ({"Procfile": "web: gunicorn app:app\nrelease: flask db upgrade"}, "flask db upgrade"),
         ({"Procfile": "web: gunicorn -k gevent app:app"}, "gevent"),
@@ -160,6 +177,8 @@ def test_what_the_deployer_has_given_is_no_difference():
     [
         "ENV API_KEY=sesame",
         "ENV DB=postgres://a:sesame@db/a",
+        "ENV WORD=sesame",
+        "RUN W=sesame mysql -psesame && dvc remote modify password sesame",
         "RUN hf auth login --token sesame",
         "RUN curl -H 'Authorization: Bearer sesame' -u a:sesame https://a.example/m?sig=sesame",
         "RUN git clone https://sesame@a.example/a",
@@ -212,6 +231,8 @@ def test_threads_are_only_for_apps():
         ("open('.'.join(reversed(['csv', 'rates'])))", "rates.csv"),
         ("def table(name): return open(f'data/{name}.csv')", "data/rates.csv"),
         ("[open(one) for one in Path('data').iterdir()]", "data/rates.csv"),
+        ("shelve.open('rates')", "rates.db"),
+        ("files('shop.data').iterdir()", "shop/data/a.txt"),
         ("create_engine('sqlite:///./rates.db')", "rates.db"),
         ("sqlite3.connect('file:rates.db?mode=ro', uri=True)", "rates.db"),
         ("importlib.import_module(f'plugins.{name}')", "zones.csv"),
