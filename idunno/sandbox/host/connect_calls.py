@@ -20,12 +20,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.sandbox.host.name_relay import CONNECTION_S, DNS_PORT, name_server_at, relay
+from idunno.sandbox.host.name_relay import DNS_PORT, name_server_at, relay
 
 log = logging.getLogger("idunno.worker")
 
-RELAYS_MAX: Final = 32
-"""At once, for one process. Its further calls wait."""
+RELAYS_MAX: Final = 128
+"""At once, for one process. Further look-ups use TCP: a wait would hold up its other calls."""
 CALL_INTERVAL_S: Final = 0.0002
 RELAY_INTERVAL_S: Final = 0.001
 BURST_S: Final = 0.1
@@ -57,7 +57,7 @@ def supervise_connects() -> socket.socket:
 
 class _Supervisor:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop, self._room = loop, threading.Semaphore(RELAYS_MAX)
+        self._loop = loop
         self._relays: set[Future[None]] = set()  # the loop holds its tasks only weakly
         self._due_s = 0.0
         self._has_warned = False
@@ -94,13 +94,10 @@ class _Supervisor:
         self._pace(RELAY_INTERVAL_S if is_relayed else CALL_INTERVAL_S)
 
     def _start_relay(self, listener: int, call: _Call, server: str) -> bool:
-        if not self._room.acquire(timeout=CONNECTION_S):
+        if len(self._relays) >= RELAYS_MAX:
+            self._warn(f"more than {RELAYS_MAX} at once")
             return False
-        try:
-            connection = _replace_socket(listener, call)
-        except OSError:
-            self._room.release()
-            raise
+        connection = _replace_socket(listener, call)
         relaying = asyncio.run_coroutine_threadsafe(relay(connection, server), self._loop)
         self._relays.add(relaying)
         relaying.add_done_callback(self._on_relay_ended)
@@ -108,7 +105,6 @@ class _Supervisor:
 
     def _on_relay_ended(self, relaying: Future[None]) -> None:
         self._relays.discard(relaying)
-        self._room.release()
         if not relaying.cancelled() and (error := relaying.exception()):
             self._warn(repr(error))
 

@@ -1,9 +1,11 @@
 # What a process with granted ports can reach, among servers that the test starts.
 from __future__ import annotations
 
+import ctypes
 import os
 import shutil
 import socket
+import struct
 import subprocess
 import sys
 import threading
@@ -14,6 +16,8 @@ import uvloop
 
 from idunno.models.hosted.access import Access
 from idunno.sandbox.child import confine
+from idunno.sandbox.host.connect_calls import RELAYS_MAX
+from idunno.sandbox.host.name_relay import CONNECTION_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.granted_network import GrantedNetwork
 from tests.integration.sandbox import servers
@@ -21,6 +25,16 @@ from tests.integration.sandbox.support import node as node
 from tests.integration.sandbox.support import tried
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_any_port()), reason=confine.why_any_port())]
+
+BESIDE_WAITING_LOOK_UPS = f"""
+began_s = time.monotonic()
+waiting = [socket.socket() for _ in range({RELAYS_MAX} + 1)]
+errors = [one.connect_ex(("127.0.0.1", 53)) for one in waiting]
+socket.create_connection(("127.0.0.1", 443)).close()
+assert time.monotonic() - began_s < {CONNECTION_S} and errors.count(0) <= {RELAYS_MAX}
+for one in waiting:
+    one.close()
+"""
 
 
 async def check(folder, port, allowed, refused):
@@ -56,17 +70,29 @@ async def test_only_plain_tcp_connections_to_a_granted_port_are_added(tmp_path, 
         await check(tmp_path, here[1], allowed, refused)
 
 
-@pytest.mark.parametrize("resolver", servers.RESOLVERS)
-def test_names_resolve_and_the_nodes_certificates_are_trusted(tmp_path, resolver):
+@pytest.mark.parametrize(
+    ("resolver", "listener"), [*((one, "free") for one in servers.RESOLVERS), ("only TCP", "taken")]
+)
+def test_names_resolve_and_the_nodes_certificates_are_trusted(tmp_path, resolver, listener):
     isolated = ["unshare", "--map-root-user", "--net", "--mount"]
     has_tools = all(map(shutil.which, ("unshare", "ip", "openssl")))
     if not has_tools or subprocess.run([*isolated, "true"], check=False).returncode:
         pytest.skip("it needs user namespaces, ip and openssl")
-    command = [*isolated, sys.executable, "-m", __name__, tmp_path, resolver]
+    command = [*isolated, sys.executable, "-m", __name__, tmp_path, resolver, listener]
     subprocess.run(command, check=True, timeout=120, cwd=Path(__file__).parents[3])
 
 
-def _in_namespaces(folder, resolver):
+def _take_the_listener():
+    """As some container managers do. The filter allows every call."""
+    code = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0x7FFF0000))
+    program = struct.pack("HP", 1, ctypes.addressof(code))
+    seccomp = confine._SECCOMP[os.uname().machine]
+    confine._call("syscall", seccomp, confine._SET_MODE_FILTER, confine._NEW_LISTENER, program)
+
+
+def _in_namespaces(folder, resolver, listener):
+    if listener == "taken":
+        _take_the_listener()
     os.environ["SSL_CERT_FILE"] = str(servers.start(folder, resolver))
     (folder / "node/weights").mkdir(parents=True)
     get = "import urllib.request; urllib.request.urlopen('https://{}')".format
@@ -75,6 +101,8 @@ def _in_namespaces(folder, resolver):
         f"import ctypes; assert ctypes.CDLL(None).gethostbyname({servers.HOST.encode()})",
         f"import concurrent.futures as f; list(f.ThreadPoolExecutor(40).map(socket.gethostbyname, [{servers.HOST!r}] * 80))",
     ]
+    if resolver == "only UDP":
+        allowed.append(BESIDE_WAITING_LOOK_UPS)
     no_name_server = "socket.create_connection(('127.0.0.2', 53))"
     refused = [get("other.test"), get("127.0.0.1"), no_name_server, "socket.socket(type=socket.SOCK_DGRAM)"]
     uvloop.run(check(folder, 443, allowed, refused))
@@ -85,4 +113,4 @@ def _in_namespaces(folder, resolver):
 
 
 if __name__ == "__main__":
-    _in_namespaces(Path(sys.argv[1]), sys.argv[2])
+    _in_namespaces(Path(sys.argv[1]), *sys.argv[2:])
