@@ -27,6 +27,7 @@ from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
+from idunno.models.kinds import BUILT_IN, kind
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
 from idunno.scheduler.api.calls import ModelInfo
 
@@ -56,7 +57,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
         judged, parts = await cluster.canary(model), await parts_of(cluster, found)
         app = await cluster.model(found.model) if found.kind == WEB else None
-        warnings = await sandbox_warnings(cluster, found.model, found.version)
+        may_run_code = found.kind not in BUILT_IN or kind(found.kind).runs_code
+        warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         page = [
             *_page(found, mismatched, urls, parts),
             *_processes(app),

@@ -38,7 +38,11 @@ async def warn_of_changed_files(client: Base, model: str, warn: Callable[[str], 
 
 async def sandbox_warnings(client: Base, model: str, version: int) -> list[str]:
     """The refusals of this version and of later ones, such as a canary, and the files of all."""
-    found, warnings = await _report(client, model), []
+    try:
+        found = await client.session.call(SANDBOX_REPORT, ByModel(model), timeout_s=REPORT_S)
+    except IdunnoError as error:
+        return [f"refusals and changed files are not known: {error}"]
+    warnings = []
     for report in found.versions:
         if report.version == version:
             warnings += report.refusals

@@ -45,6 +45,10 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         assert warnings("models", "a") == {"tesseract", "ffmpeg", "upload.pdf"}
         assert not warnings("restart", "a")
 
+        assert warnings("deploy", "a", tmp_path, "--env", "RELEASE=2") == {"tesseract"}
+        upload()
+        assert warnings("rollback", "a") == {"upload.pdf"}
+
         upload()
         (tmp_path / "app.py").write_text(APP + "raise KeyError('weights')")
         assert warnings("deploy", "a", tmp_path) == {"tesseract", "upload.pdf"}

@@ -42,6 +42,7 @@ PROGRAMS = {
     "pdftotext": "os.posix_spawnp('pdftotext', ['pdftotext'], {})",
     "espeak": "import uvloop; uvloop.run(asyncio.create_subprocess_exec('espeak', 'private'))",
     "lame": "asyncio.run(asyncio.create_subprocess_shell('lame private'))",
+    "lynx": "os.popen('cd private && lynx private')",
     "git": "subprocess.run(['git', 'describe'])",
 }
 
@@ -112,6 +113,9 @@ async def test_programs_are_named_without_their_arguments(tmp_path):
         ("multiprocessing.get_context('fork').Pool(1)", "multiprocessing"),
         ("multiprocessing.get_context('spawn').Process(target=print).start()", "multiprocessing"),
         ("socket.gethostbyname('features.test')", "--network"),
+        ("socket.getfqdn('features.test')", "--network"),
+        ("from shutil import which; which('absent-tool')", "absent-tool"),
+        ("import uvloop; uvloop.run(asyncio.open_unix_connection('own.sock'))", "Unix"),
         ("socket.socket(type=socket.SOCK_DGRAM)", "UDP"),
         ("socket.socket(socket.AF_UNIX).connect('own.sock')", "Unix"),
     ],
@@ -141,6 +145,8 @@ async def test_the_probes_and_caches_of_libraries_raise_no_alarm(tmp_path):
         ctypes.util.find_library("z"), joblib.cpu_count(only_physical_cores=True)
         joblib.Parallel(n_jobs=2)([joblib.delayed(abs)(1)])
         asyncio.run(asyncio.sleep(0)), uvloop.run(asyncio.sleep(0))
+        import shutil, webbrowser
+        shutil.which("nvidia-smi"), shutil.which("sh"), webbrowser.open("about:blank")
         print("all have run")
     """)
     async with loaded(tmp_path, "", probes) as process:

@@ -5,7 +5,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from idunno.features.refusals import service
+from idunno.base.errors import Unavailable
+from idunno.features.refusals import client, service
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
 from idunno.features.refusals.core import ENTRIES_MAX, VERSIONS_MAX, History
 from idunno.ipc import refusals
@@ -46,6 +47,12 @@ async def test_a_link_in_the_place_of_the_report_is_not_followed(tmp_path):
     (tmp_path / "key").write_text("secret")
     (tmp_path / refusals.FILE).symlink_to("key")
     assert not (await OwnFolder("m", 1, str(tmp_path), Mask()).inspect()).refusals
+
+
+async def test_a_missing_report_does_not_look_like_an_empty_one():
+    cluster = Mock(session=Mock(call=AsyncMock(side_effect=[SandboxReport(), Unavailable("the cause")])))
+    assert not await client.sandbox_warnings(cluster, "m", 1)
+    assert "the cause" in str(await client.sandbox_warnings(cluster, "m", 1))
 
 
 async def test_only_owners_get_the_report_of_the_kept_versions(monkeypatch):

@@ -29,6 +29,7 @@ def watch_refusals(folder: str, secrets: Iterable[str]) -> None:
         return
     reporter = Reporter(restrictions.applied, folder, secrets)
     sys.addaudithook(audit_hook(reporter))
+    after_import("shutil", partial(_watch_which, reporter))
     # These make their attempts in C, without an audit event.
     after_import("uvloop", partial(_watch_uvloop, reporter))
     after_import("psycopg2", partial(_watch_psycopg2, reporter))
@@ -40,6 +41,7 @@ def audit_hook(reporter: Reporter) -> Callable[[str, tuple[Any, ...]], None]:
     observers: dict[str, Observer] = {
         "socket.getaddrinfo": lambda host, port, *_: reporter.on_look_up(host, port),
         "socket.gethostbyname": reporter.on_look_up,
+        "socket.gethostbyaddr": reporter.on_look_up,
         "socket.__new__": lambda _, family, kind, protocol: _on_new_socket(reporter, family, kind),
         "socket.connect": partial(_on_connect, reporter),
         "subprocess.Popen": lambda program, words, *_: reporter.on_program([program, *words[1:]]),
@@ -108,6 +110,17 @@ def _on_new_socket(reporter: Reporter, family: int, kind: int) -> None:
             reporter.on_connection(None, None)
 
 
+def _watch_which(reporter: Reporter, shutil: Any) -> None:
+    """Code that does not find its program takes its fallback without any attempt to start it."""
+    which = shutil.which
+
+    def on_search(cmd: str, *arguments: Any, **keywords: Any) -> None:
+        if which(cmd, *arguments, **keywords) is None:
+            reporter.on_missing_program(cmd)
+
+    _wrap(shutil, "which", on_search)
+
+
 def _watch_uvloop(reporter: Reporter, uvloop: Any) -> None:
     def on_connection(
         loop: object, protocol_factory: object, host: object = None, port: object = None, **_: Any
@@ -115,8 +128,13 @@ def _watch_uvloop(reporter: Reporter, uvloop: Any) -> None:
         if host is not None:  # else it is given a connected socket
             reporter.on_connection(host, port)
 
+    def on_unix_connection(loop: object, protocol_factory: object, path: object = None, **_: Any) -> None:
+        if path is not None:
+            reporter.on_other_socket("Unix")
+
     loop = getattr(uvloop, "Loop", None)
     _wrap(loop, "create_connection", on_connection)
+    _wrap(loop, "create_unix_connection", on_unix_connection)
     _wrap(loop, "getaddrinfo", lambda loop, host, port, **_: reporter.on_look_up(host, port))
     _wrap(loop, "subprocess_exec", lambda loop, protocol_factory, *words, **_: reporter.on_program(words))
     _wrap(loop, "subprocess_shell", lambda loop, protocol_factory, cmd, **_: reporter.on_program(["sh", "-c", cmd]))

@@ -34,6 +34,12 @@ def is_probing_program(program: str, folder: str) -> bool:
     return False
 
 
+def is_probing_search(program: str, folder: str) -> bool:
+    """Libraries look for many optional programs, and a model may ask whether there is a GPU."""
+    caller = next(callers.frames(), None)
+    return program in PROGRAMS or caller is None or not callers.is_in(folder, caller)
+
+
 def is_probing_socket(creator: FrameType) -> bool:
     """Whether the function looks for a free port, for IPv6, or for the machine's own address."""
     return not {"bind", "getsockname", "ioctl"}.isdisjoint(creator.f_code.co_names)

@@ -64,6 +64,11 @@ class Reporter:
         if not probes.is_probing_program(program, self.folder):
             self._report(f"to start the program {self._shown(program)}", NO_PROCESSES)
 
+    def on_missing_program(self, path: str) -> None:
+        program = program_of([path])
+        if not probes.is_probing_search(program, self.folder):
+            self._report(f"the program {self._shown(program)}, which the code looks for", NO_PROCESSES)
+
     def on_fork(self) -> None:
         if not probes.is_probing_program("", self.folder):
             self._report("a child process, by fork or multiprocessing", NO_PROCESSES)
@@ -109,6 +114,8 @@ def program_of(command: Sequence[Any]) -> str:
         words = shlex.split(_text(command[2]))
     except ValueError:  # an open quote
         return program
+    if words[:1] == ["cd"] and words[2:3] == ["&&"]:
+        del words[:3]
     return next((os.path.basename(word) for word in words if not re.match(r"\w+=", word)), program)
 
 
