@@ -4,21 +4,35 @@ from __future__ import annotations
 
 import asyncio
 import io
+import threading
 from collections.abc import Iterator
-from concurrent.futures import Executor
-from typing import Any
+from concurrent.futures import Executor, ThreadPoolExecutor
+from typing import Any, Final
 
-from a2wsgi import WSGIMiddleware
+from a2wsgi.wsgi import WSGIResponder
 
 from idunno.runner.interface.web import Receive, Send
+
+UNSENT_MAX: Final = 3
+"""Events of one response: a usual one has its head, its body and its end."""
+
+
+class _Responder(WSGIResponder):
+    """One request. Its thread waits for the loop only when it is ahead: it may be the only one."""
+
+    def __init__(self, app: Any, handlers: Any) -> None:
+        super().__init__(app, handlers, send_queue_size=0)
+        self.room = threading.Semaphore(UNSENT_MAX)
+
+    def send(self, message: Any) -> None:
+        self.room.acquire()
+        self.loop.call_soon_threadsafe(self.send_queue.put_nowait, message)
 
 
 class WsgiAdapter:
     def __init__(self, app: Any, threads: int, handlers: Executor | None) -> None:
         self._app = app
-        self._middleware: Any = WSGIMiddleware(self._chunks, workers=threads, send_queue_size=2)
-        if handlers is not None:
-            self._middleware.executor = handlers  # type: ignore[assignment]
+        self._handlers = handlers or ThreadPoolExecutor(threads, "WSGI")
         self._is_multithread = threads > 1
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
@@ -27,6 +41,7 @@ class WsgiAdapter:
         body = (await receive()).get("body", b"")
         over: asyncio.Future[Any] = asyncio.ensure_future(receive())
         errors: list[Exception] = []
+        responder: Any = _Responder(self._chunks, self._handlers)
 
         async def deliver(message: Any) -> None:
             try:
@@ -35,6 +50,7 @@ class WsgiAdapter:
             except Exception as error:  # noqa: BLE001 - raised below
                 errors.append(error)
                 over.cancel()
+            responder.room.release()
 
         scope["idunno"] = body, scope["query_string"], over
         scope["query_string"] = b""  # a2wsgi takes only ASCII
@@ -42,7 +58,7 @@ class WsgiAdapter:
         scope["headers"] = [header for header in scope["headers"] if b"_" not in header[0]]
         try:
             # If a2wsgi were cancelled or failed to send, the app's thread would wait for ever.
-            await asyncio.shield(self._middleware(scope, receive, deliver))
+            await asyncio.shield(responder(scope, receive, deliver))
         finally:
             over.cancel()
         if errors:
