@@ -21,7 +21,7 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
     module: str = ""  # the script's name, if it runs as with `python -m`
     arguments: tuple[str, ...] = ()  # the script's; they may name environment variables
     serves_named: bool = False  # `Launch.app` is served, whichever app the run call has
-    is_taken_at_bind: bool = False  # its server is not supported, so the script runs until that opens a port
+    has_other_server: bool = False  # its server is not supported, so the script runs until that opens a socket
     threads: int = 0  # for handlers; 0: the command sets no limit
     pythons: dict[str, str] = {}  # the version or range that each file declares
     differences: tuple[str, ...] = ()

@@ -89,8 +89,8 @@ def _of_start(declared: Declarations, given: Given) -> Iterator[Difference]:
     folder, choice, command = declared.folder, declared.choice, declared.choice.command
     for script in choice.unrun:
         yield _plain(f"{script}: it seems to start the app, but does not run as `__main__`: see `idunno docs web-apps`")
-    if choice.is_taken_at_bind:
-        yield _plain(f"{choice.script}: it has no run call that idunno knows, so it runs only until it opens a port")
+    if choice.has_other_server:
+        yield _plain(f"{choice.script}: it has no run call that idunno knows, so it runs only until it opens a socket")
     for option in choice.server.unapplied(given.timeout_s):
         if not (option.name == "env_file" and given.has_env_file):
             words = option.text.split() if option.name else [option.text]

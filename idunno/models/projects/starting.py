@@ -30,7 +30,7 @@ class Choice:
     """The file that runs as `__main__`; "": the app is imported."""
     serves_named: bool = False
     """`--web` names another app than the run call does."""
-    is_taken_at_bind: bool = False
+    has_other_server: bool = False
     """The script has no run call that idunno supports."""
     unrun: list[str] = field(default_factory=list)
     """The scripts by which its owner may start it, and that idunno does not run."""
@@ -85,7 +85,7 @@ def _with_needed_block(folder: Folder, app: App, imported: Choice, is_named: boo
     has_server = scripts.prepares_a_server(folder, app.file, is_imported=True)
     has_other_server = has_server and not scripts.run_calls(folder, app.file)
     if is_named or (has_other_server and imported.server.program in ("", PYTHON)):
-        return replace(imported, script=app.file, serves_named=True, is_taken_at_bind=has_other_server)
+        return replace(imported, script=app.file, serves_named=True, has_other_server=has_other_server)
     return imported
 
 

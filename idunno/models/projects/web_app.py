@@ -123,7 +123,7 @@ def _start(choice: Choice, launch: Launch) -> Start:
     start = Start(
         choice.script,
         serves_named=choice.serves_named,
-        is_taken_at_bind=choice.is_taken_at_bind,
+        has_other_server=choice.has_other_server,
         threads=choice.server.threads,
     )
     if not choice.script:
@@ -183,6 +183,7 @@ def _absent(folder: Folder, code: CodePaths, directory: str) -> Iterator[tuple[s
     """The paths that lead to no file, as written and as names in the project. A file that the code
     finds in one of several places is not absent."""
     paths = [path for path in sorted(code.certain() | code.passed()) if "*" not in path and "://" not in path]
+    paths = [path[path.rindex(_BY_FILE) :] if _BY_FILE in path else path for path in paths]  # it is absolute
     names = {
         path: joined("." + path.partition(_BY_FILE)[2] if _BY_FILE in path else joined(directory, path))
         for path in paths

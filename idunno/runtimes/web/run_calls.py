@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import socket
+import traceback
 from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, Final
@@ -39,18 +40,20 @@ class RunCalls:
             "wsgiref.simple_server": self._wsgiref,
         }
 
-    def take_at_bind(self) -> None:
+    def take_at_socket(self) -> None:
         """For a script with any other server. One thread is safe, whichever that is."""
-        own_bind = socket.socket.bind
+        create = socket.socket.__init__
 
-        def bind(sock: socket.socket, address: Any) -> None:
-            is_probe = isinstance(address, tuple) and not address[1]  # as urllib3 tests for IPv6
-            if is_probe or self._serving.has_app.is_set():
-                return own_bind(sock, address)
+        def create_or_serve(sock: socket.socket, family: int = -1, *arguments: Any, **keywords: Any) -> None:
+            # urllib3 opens one at its import, to test for IPv6.
+            callers = " ".join(frame.f_code.co_name for frame, _ in traceback.walk_stack(inspect.currentframe()))
+            is_for_other_use = family == socket.AF_UNIX or "connect" in callers or "_find_and_load" in callers
+            if is_for_other_use or self._serving.has_app.is_set():
+                return create(sock, family, *arguments, **keywords)
             self._serve(None, 1)
             raise SystemExit
 
-        socket.socket.bind = bind  # type: ignore[method-assign,assignment]
+        socket.socket.__init__ = create_or_serve  # type: ignore[method-assign,assignment]
 
     def _serve(self, app: Any, threads: int) -> None:
         self._serving.here(self._choose(app), threads)

@@ -59,8 +59,8 @@ def _run_script(folder: Path, launch: Launch, start: Start, serving: Serving) ->
     importing.prepare(folder, launch)
     run_calls = RunCalls(serving, choose)
     patch_modules(run_calls.patches())
-    if start.is_taken_at_bind:
-        run_calls.take_at_bind()
+    if start.has_other_server:
+        run_calls.take_at_socket()
     try:
         importing.run_as_main(script, folder, start)
     except PermissionError as error:
