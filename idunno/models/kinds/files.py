@@ -28,6 +28,14 @@ def model_file(path: Path, name: str) -> ModelFile:
     return ModelFile(path, check_file_name(name), path.stat().st_size)
 
 
+def requirements_in(files: Iterable[ModelFile]) -> bytes:
+    """The content of their requirements.txt; empty if there is none. Raises OSError."""
+    for file in files:
+        if file.name == REQUIREMENTS:
+            return file.path.read_bytes() if file.path else file.content
+    return b""
+
+
 def made_file(name: str, content: bytes) -> ModelFile:
     return ModelFile(None, name, len(content), content)
 

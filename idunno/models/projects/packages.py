@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -20,7 +21,7 @@ from idunno.base.text import one_line, some_of
 from idunno.models import requirements
 from idunno.models.kinds.code_paths import imports
 from idunno.models.kinds.contents import is_pickle, pieces
-from idunno.models.kinds.files import REQUIREMENTS, made_file
+from idunno.models.kinds.files import REQUIREMENTS, made_file, requirements_in
 from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda
 from idunno.models.kinds.install_options import InstallOptions, read_options
 from idunno.models.kinds.interface import ModelFile
@@ -71,78 +72,175 @@ def packages_of(
     `modules`: more that it runs.
 
     Raises InvalidArgument, OSError."""
-    named = {file.name: file for file in files}
-    paths = {file.name: file.path for file in files if file.path}
-    stored = named.get(REQUIREMENTS, made_file(REQUIREMENTS, b""))
-    content = stored.path.read_bytes() if stored.path else stored.content
-    folder, mode = root if root.is_dir() else root.parent, requirements.read_mode(content)
-    app, own = (folder / entry).parent if entry else folder, folder / REQUIREMENTS
-    lists = _lists(root, entry, paths if is_discovered else {}) if root.is_dir() else []
-    chosen, is_searched = options.requirements, is_discovered and not mode  # an exported version has a mode
-    if chosen is None and (options.groups or options.extras):
-        chosen = _list_with_groups(root, lists, app)
-    elif chosen is None and is_searched:
-        usable = (one for one in lists if not _is_development_lock(one))
-        chosen = next((one for one in usable if one.name == REQUIREMENTS or _names_packages(one, app)), None)
-    source = chosen or (own if own in lists else "the model's files" if content else "")
-    ignored = [one for one in lists if not mode and _is_ignored(one, chosen or own, app)]
-    origin = source or ("its imports" if is_searched else "the nodes' own Python")
-    if not (chosen or is_searched or (options.relax and content) or cannot_install(content)):
-        notes = [_choice(origin, ignored)] if ignored or options.relax else []
-        if entry.endswith(".py") and stored.path is None and not mode and requirements.read_preferences(content):
-            # A saved release without a wheel gives way to the nearest one, not to the newest.
-            content, mode = content + _text([FIT, *InstallOptions(keeps_pins=True).lines()]), FIT
-            named[REQUIREMENTS] = made_file(REQUIREMENTS, content)
-        if own in lists:  # a kind speaks for the packages that it chooses
-            notes += _cuda_notice(lines_of(content))
-        return Packages(list(named.values()), (), notes, read_options(content).machine_version if mode else 0)
+    project = _Project(root, entry, files, modules, is_discovered=is_discovered)
+    chosen = _choose_list(project, options)
+    if chosen is None and not _needs_rewriting(project, options):
+        return _kept(project, options)
 
-    relax, file = options.relax or mode == RELAX, chosen or own
-    draft = StoredList(folder, named, relax, is_confined=options.requirements is None, options=InstallOptions())
-    unselected = _Unselected(file)
+    draft, unselected = _read_list(project, chosen, options)
+    _add_unlisted(draft, unselected, project, chosen)
+    _add_own_packages(draft, project, chosen)
+    withheld = draft.withhold_credentials([chosen or project.own_list, *project.lists])
+    draft.files[REQUIREMENTS] = _requirements_file(draft, project, chosen)
+    return Packages(
+        list(draft.files.values()),
+        tuple(dict.fromkeys(draft.path)),
+        _notes(draft, project, chosen),
+        draft.options.machine_version,
+        withheld,
+    )
+
+
+class _Project:
+    """What is deployed, before its packages are chosen."""
+
+    def __init__(
+        self, root: Path, entry: str, files: Sequence[ModelFile], modules: Sequence[str], *, is_discovered: bool
+    ) -> None:
+        self.root, self.entry, self.is_discovered = root, entry, is_discovered
+        self._modules = modules
+        self.files = {file.name: file for file in files}
+        self.paths = {file.name: file.path for file in files if file.path}
+        self.folder = root if root.is_dir() else root.parent
+        self.app = (self.folder / entry).parent if entry else self.folder
+        self.own_list = self.folder / REQUIREMENTS
+        self.lists = _lists(root, entry, self.paths if is_discovered else {}) if root.is_dir() else []
+
+        self.content = requirements_in(files)
+        self.is_generated = REQUIREMENTS not in self.paths  # the model's kind has written the content
+        self.mode = requirements.read_mode(self.content)
+        self.is_searched = is_discovered and not self.mode  # an exported version has a mode
+
+    @cached_property
+    def models(self) -> Mapping[str, Path]:
+        """The model files that its code uses."""
+        found = used_models(self.paths, [self.entry] if self.entry in self.paths else self.paths)
+        if self.is_discovered and not found:  # a variable may name the model
+            return used_models(self.paths, self.paths)
+        return found
+
+    def imported(self, *, has_list: bool) -> set[str]:
+        trees = modules_of(self.paths, [self.entry, *filter(self.paths.get, self._modules)])
+        return _imported(self.files, trees.values(), self.models, has_list=has_list)
+
+    def has_list(self, chosen: Path | None) -> bool:
+        return bool(chosen or self.own_list in self.lists or self.content)
+
+    def origin(self, chosen: Path | None) -> Path | str:
+        """Where the packages come from, for a note."""
+        if chosen or self.own_list in self.lists:
+            return chosen or self.own_list
+        if self.content:
+            return "the model's files"
+        return "its imports" if self.is_searched else "the nodes' own Python"
+
+    def ignored_lists(self, chosen: Path | None) -> list[Path]:
+        if self.mode:
+            return []
+        return [one for one in self.lists if _is_ignored(one, chosen or self.own_list, self.app)]
+
+
+def _choose_list(project: _Project, options: ProjectOptions) -> Path | None:
+    """None: the requirements.txt among the model's files, if there is one."""
+    if options.requirements is not None:
+        return options.requirements
+    if options.groups or options.extras:
+        return _list_with_groups(project.root, project.lists, project.app)
+    if not project.is_searched:
+        return None
+    usable = (one for one in project.lists if not _is_development_lock(one))
+    return next((one for one in usable if one.name == REQUIREMENTS or _names_packages(one, project.app)), None)
+
+
+def _needs_rewriting(project: _Project, options: ProjectOptions) -> bool:
+    return project.is_searched or bool(options.relax and project.content) or cannot_install(project.content)
+
+
+def _kept(project: _Project, options: ProjectOptions) -> Packages:
+    """The packages that the model's files already list (rule 1)."""
+    files, content, notes = dict(project.files), project.content, []
+    if (ignored := project.ignored_lists(None)) or options.relax:
+        notes.append(_choice(project.origin(None), ignored))
+    if project.own_list in project.lists:  # a kind speaks for the packages that it chooses
+        notes += _cuda_notice(lines_of(content))
+    is_unfitted_code = project.entry.endswith(".py") and project.is_generated and not project.mode
+    if is_unfitted_code and requirements.read_preferences(content):
+        # A saved release without a wheel gives way to the nearest one, not to the newest.
+        content += _text([FIT, *InstallOptions(keeps_pins=True).lines()])
+        files[REQUIREMENTS] = made_file(REQUIREMENTS, content)
+    version = read_options(content).machine_version if requirements.read_mode(content) else 0
+    return Packages(list(files.values()), (), notes, version)
+
+
+def _read_list(project: _Project, chosen: Path | None, options: ProjectOptions) -> tuple[StoredList, _Unselected]:
+    draft = StoredList(
+        project.folder,
+        dict(project.files),
+        relax=options.relax or project.mode == RELAX,
+        is_confined=options.requirements is None,
+        options=InstallOptions(),
+    )
     if chosen:
-        unselected = _add_selected(draft, chosen, app, options)
-    else:
-        draft.options = read_options(content)
-        draft.add(package_lists.pip_lines(lines_of(content), own), own)
+        return draft, _add_selected(draft, chosen, project.app, options)
+    draft.options = read_options(project.content)
+    draft.add(package_lists.pip_lines(lines_of(project.content), project.own_list), project.own_list)
+    return draft, _Unselected(project.own_list)
+
+
+def _add_unlisted(draft: StoredList, unselected: _Unselected, project: _Project, chosen: Path | None) -> None:
+    """Add what the model needs and the selection lacks. Locked versions win."""
+    if chosen and not lines_of(chosen.read_bytes()):  # an empty file selects the nodes' packages
+        return
     selected = set(map(name_of, draft.lines))
-    models, outdated = used_models(paths, [entry] if entry in paths else paths), list[list[str]]()
-    if is_discovered:
-        models = models or used_models(paths, paths)  # a variable may name the model
-        draft.add_to_path(file.parent)
-    if chosen is None or lines_of(chosen.read_bytes()):  # an empty file selects the nodes' packages
-        if chosen and stored.path is None:  # keep what the model's kind has added
-            written = lines_in(own) if own in lists else []
-            needed = [line for line in lines_of(content) if line not in written]
-            unselected.supply(draft, set(map(name_of, needed)))
-            draft.lines = merged(draft.lines, needed)
-        if is_searched or (unselected.entries and entry in paths):
-            names = _imported(
-                named, modules_of(paths, [entry, *filter(paths.get, modules)]).values(), models, has_list=bool(source)
-            )
-            unselected.supply(
-                draft, {IMPORTS.get(name, name_of(name)) for name in names if name in IMPORTS or "/" not in name}
-            )
-            if is_searched:
-                _add_well_known(draft, names, has_list=bool(source))
-                outdated = [[OUTDATED[name]] for name in sorted(names & OUTDATED.keys())]
+    if chosen and project.is_generated:
+        _add_needs_of_kind(draft, unselected, project)
+    if project.is_searched or (unselected.entries and project.entry in project.paths):
+        _add_imports(draft, unselected, project, has_list=project.has_list(chosen))
     if draft.options.lock and (added := set(map(name_of, draft.lines)) - selected):
         draft.options.added += sorted(added)
         unselected.constrain(draft)
-    for project in dict.fromkeys([*draft.installed, file.parent]):
-        draft.add_metadata(project)
-    withheld = draft.withhold_credentials([file, *lists])
 
+
+def _add_needs_of_kind(draft: StoredList, unselected: _Unselected, project: _Project) -> None:
+    written = lines_in(project.own_list) if project.own_list in project.lists else []
+    needed = [line for line in lines_of(project.content) if line not in written]
+    unselected.supply(draft, set(map(name_of, needed)))
+    draft.lines = merged(draft.lines, needed)
+
+
+def _add_imports(draft: StoredList, unselected: _Unselected, project: _Project, *, has_list: bool) -> None:
+    names = project.imported(has_list=has_list)
+    packages = {IMPORTS.get(name, name_of(name)) for name in names if name in IMPORTS or "/" not in name}
+    unselected.supply(draft, packages)
+    if project.is_searched:
+        _add_well_known(draft, names, has_list=has_list)
+        draft.preferences += [[OUTDATED[name]] for name in sorted(names & OUTDATED.keys())]
+
+
+def _add_own_packages(draft: StoredList, project: _Project, chosen: Path | None) -> None:
+    beside_list = chosen.parent if chosen else project.folder
+    if project.is_discovered:
+        draft.add_to_path(beside_list)
+    for folder in dict.fromkeys([*draft.installed, beside_list]):
+        draft.add_metadata(folder)
+
+
+def _requirements_file(draft: StoredList, project: _Project, chosen: Path | None) -> ModelFile:
+    lines = [RELAX if draft.relax else FIT, *draft.options.lines(), *draft.lines]
+    if not project.has_list(chosen):
+        lines.insert(0, OWN_PACKAGES)
+    if project.mode:
+        preferences = requirements.read_preferences(project.content)
+    else:
+        preferences = [*preferences_for(project.models), *draft.preferences]
+    return made_file(REQUIREMENTS, requirements.with_preferences(_text(lines), preferences))
+
+
+def _notes(draft: StoredList, project: _Project, chosen: Path | None) -> list[str]:
     included = {file for file, _ in draft.included}
-    notes = [_choice(origin, [one for one in ignored if one.resolve() not in included]), *draft.notes]
-    notes = [*dict.fromkeys(map(one_line, notes)), *_cuda_notice(draft.lines)]
-    head = [OWN_PACKAGES] * (not source) + [RELAX if relax else FIT, *draft.options.lines()]
-    preferences = requirements.read_preferences(content) if mode else [*preferences_for(models), *outdated]
-    named[REQUIREMENTS] = made_file(
-        REQUIREMENTS, requirements.with_preferences(_text([*head, *draft.lines]), preferences)
-    )
-    path = tuple(dict.fromkeys(draft.path))
-    return Packages(list(named.values()), path, notes, draft.options.machine_version, withheld)
+    ignored = [one for one in project.ignored_lists(chosen) if one.resolve() not in included]
+    notes = [_choice(project.origin(chosen), ignored), *draft.notes]
+    return [*dict.fromkeys(map(one_line, notes)), *_cuda_notice(draft.lines)]
 
 
 @dataclass(slots=True)

@@ -48,6 +48,8 @@ class StoredList:
     options: InstallOptions
     notes: list[str] = field(default_factory=list)
     lines: list[str] = field(default_factory=list)
+    preferences: list[list[str]] = field(default_factory=list)
+    """The releases that old code needs."""
     path: list[str] = field(default_factory=list)
     included: set[tuple[Path, str]] = field(default_factory=set)
     installed: list[Path] = field(default_factory=list)
