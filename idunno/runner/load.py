@@ -18,6 +18,7 @@ from idunno.models import model_toml
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import entry_of, import_object, kind, models_in_use, settings_of
+from idunno.models.kinds.install_options import python_warnings
 from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.launch import Start, launch_of
 from idunno.models.kinds.usage import files_below
@@ -69,7 +70,7 @@ def load_model(
     files = files_below(path)
     releases = ReleaseWatch(files, models_in_use(model_kind, files, os.path.relpath(entry, path)))
     start = launch_of(path).start or Start()
-    other_pythons = pythons.unmet(start.pythons)
+    other_pythons = python_warnings(pythons.unmet(start.pythons), relaxed.lock_of(path))
     try:
         model, signature = _load(model_kind, setup, on_parts)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from idunno.base.text import some_of
 from idunno.models import requirements
-from idunno.models.kinds.install_options import read_options
+from idunno.models.kinds.install_options import Lock, read_options
 from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import BUILD, CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
 
@@ -16,10 +16,14 @@ def mode(folder: Path) -> str:
     return requirements.read_mode(_content(folder))
 
 
+def lock_of(folder: Path) -> Lock | None:
+    return read_options(_content(folder)).lock
+
+
 def changes(folder: Path) -> Iterator[str]:
     """Warnings that name each requirement that is not installed as it is written."""
-    if mismatch := _lock_mismatch(folder):
-        yield f"{mismatch}: dependencies that it lacks are added, and compiled wheels need not have its hashes"
+    if added := _added_to_lock(folder):
+        yield f"the lock lacks {some_of(added)}, which its packages need on Linux: added, with no hash to check"
     unmet = _unmet(folder)
     if moved := [f"{wanted} to {installed}" for wanted, installed in unmet.items() if installed]:
         yield f"--relax has changed {', '.join(moved)}"
@@ -35,18 +39,33 @@ def hints(folder: Path, error: str) -> Iterator[str]:
     if is_clash and mode(folder) == FIT:
         yield "if its pins do not work together, deploy it with --relax"
     is_missing = "ModuleNotFoundError" in error
-    if mismatch := _lock_mismatch(folder):
-        yield mismatch
-    elif is_missing and mode(folder) == FIT and (lock := read_options(_content(folder)).lock):
+    if is_missing and (lock := _exact_lock(folder)):
         yield f"{lock.name} is installed as it is: --group and --extra select more, and --relax adds dependencies that it lacks"
     if unmet := [wanted for wanted, installed in _unmet(folder).items() if is_missing != bool(installed)]:
         how = "left out" if is_missing else "changed"
         yield f"--relax has {how} {some_of(unmet)}, which {BUILD} may build"
 
 
-def _lock_mismatch(folder: Path) -> str:
-    lock = read_options(_content(folder)).lock
-    return lock.mismatch() if lock else ""
+def _exact_lock(folder: Path) -> Lock | None:
+    lock = lock_of(folder)
+    return lock if lock and mode(folder) == FIT and not lock.mismatch() else None
+
+
+def _added_to_lock(folder: Path) -> list[str]:
+    """The dependencies that a lock from another system lacks."""
+    lock = _exact_lock(folder)
+    if lock is None or not lock.is_for_one_system:
+        return []
+    from importlib.metadata import distributions
+
+    content = _content(folder)
+    listed = set(map(name_of, requirements.applying(requirements.read_requirements(content))))
+    needed: set[str] = set()
+    for name in listed - set(read_options(content).added):
+        if package := next(iter(distributions(name=name)), None):
+            needed.update(map(name_of, requirements.applying(package.requires or ())))
+    unlocked = needed - listed - {"pip", "setuptools", "wheel"}  # old releases of Pipenv never lock these
+    return sorted(name for name in unlocked if any(distributions(name=name)))
 
 
 def _content(folder: Path) -> bytes:

@@ -274,7 +274,9 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
         return ""
     why = signature.batching.explanation.partition(": ")[2]
     reason = batch_rejection_in(why)
+    prefix = ""
     if any(error in reason for error in _ERRORS_OF_THE_MODEL):
+        prefix = "warning: "
         what = f"it fails with an error that is seldom due to the input, so it may fail on every row ({reason})"
     elif reason and not signature.samples and all(spec.type.startswith("float") for spec in signature.inputs):
         what = f"it takes only numbers, but rejects synthetic ones, so it may fail on every row ({reason})"
@@ -284,7 +286,7 @@ def _untried(info: ModelInfo, signature: Signature) -> str:
         what = f"synthetic inputs gave no output ({why})"
     back = f"; `idunno rollback {info.model}` goes back" if info.version > 1 else ""
     return (
-        f"version {info.version} is untested: {what}. Test it with `idunno predict {info.model}`, or set "
+        f"{prefix}version {info.version} is untested: {what}. Test it with `idunno predict {info.model}`, or set "
         f"an `example` in model.toml{back}"
     )
 

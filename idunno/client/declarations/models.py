@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound
+from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations import rollouts
 from idunno.client.declarations.steps import Change, Step, differences
@@ -194,6 +195,7 @@ async def _wanted(
             resolved = Resolved(path)
             found = await asyncio.to_thread(find_project, path, entry.api, choices, project)
         fingerprint = await asyncio.to_thread(fingerprint_of_files, found)
+        found = await compat.with_installable_lock(cluster, found)
         return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored))
 
 

@@ -269,6 +269,7 @@ class Models(Base):
             found = await asyncio.to_thread(provisions.checked, found)
             if needed := max(found.machine_version, (await asyncio.to_thread(found.settings)).machine_version):
                 await self._check_upgraded(needed, "a web app" if found.runtime == WEB else "this model")
+            found = await compat.with_installable_lock(self, found)
             stated = await needs.of_model(
                 self, model, given, found, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
             )

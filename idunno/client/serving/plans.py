@@ -130,8 +130,10 @@ async def dropped_options(client: Base, model: str, found: FoundModel, access: A
 async def last_warnings(client: Base, found: FoundModel, signature: Signature | None) -> list[str]:
     """What a deployed version lacks."""
     own = [*found.other_pythons, *found.warnings]
-    if found.runtime != WEB or signature is None:
+    if signature is None:
         return own
+    if found.runtime != WEB:  # its worker knows only the Python of its lock
+        return [*(signature.differences or found.other_pythons), *found.warnings]
     try:
         await client._check_upgraded(START_SINCE, "its start")
     except Incompatible:

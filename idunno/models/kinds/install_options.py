@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import platform
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -11,7 +12,10 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.requirements import NAME, applies, directives
+from idunno.models.starts.pythons import allows
 
+OPTIONS_SINCE: Final = 9
+"""The state machine version from which all workers read them."""
 _PREFIX: Final = "# idunno installs: "
 
 
@@ -24,11 +28,13 @@ class Lock(msgspec.Struct, frozen=True, omit_defaults=True):
     package_pythons: dict[str, str] = {}  # a specifier for each "NAME ; MARKER"
     is_strict: bool = False  # its format forbids installing it where these do not hold
     has_setuptools: bool = False  # its tool's environments have setuptools without locking it
+    is_for_one_system: bool = False  # it has only the dependencies that its author's system needs
 
     def mismatch(self) -> str:
         """Why the lock is not made for this Python or platform; "" if it is."""
         here = f"but the worker has Python {platform.python_version()}"
-        if self.pythons and not any(map(_admits_this_python, self.pythons)):
+        admits = _admits_this_python if self.is_strict else _admits_this_minor_release
+        if self.pythons and not any(map(admits, self.pythons)):
             return f"{self.name} is for Python {' or '.join(self.pythons)}, {here}"
         if self.environments and not any(applies(f";{marker}") for marker in self.environments):
             machine = f"{platform.system()} {platform.machine()}"
@@ -53,8 +59,11 @@ class InstallOptions(msgspec.Struct, omit_defaults=True):
 
     @property
     def machine_version(self) -> int:
-        """A worker of 0.5 ignores these options, and would store other wheels for good."""
-        return 9 if self.lock or self.private or self.private_indexes or self.pre or self.no_index else 8
+        """A worker of 0.5 ignores these options, and would store other wheels for good. A lock
+        is no obstacle, because the client reduces it to its versions for such a cluster."""
+        if self.private_indexes or self.pre or self.no_index or (self.private and not self.lock):
+            return OPTIONS_SINCE
+        return 8
 
     def lines(self) -> list[str]:
         return [] if self == InstallOptions() else [_PREFIX + msgspec.json.encode(self).decode()]
@@ -66,6 +75,19 @@ def read_options(content: bytes) -> InstallOptions:
         return msgspec.json.decode(next(directives(content, _PREFIX), "{}"), type=InstallOptions)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise InvalidArgument(f"the line `{_PREFIX}...` of {NAME} is damaged ({error}): delete it") from None
+
+
+def python_warnings(unmet: Sequence[str], lock: Lock | None) -> list[str]:
+    """One warning for a project's unmet declarations of Python and its lock, which repeats them."""
+    if lock is None or not (mismatch := lock.mismatch()):
+        return list(unmet)
+    effect = f"dependencies that {lock.name} lacks are added, and compiled wheels need not have its hashes"
+    return [f"{'; '.join(unmet) or mismatch}, so {effect}"]
+
+
+def _admits_this_minor_release(specifier: str) -> bool:
+    """All patch releases have the same wheels, so a lock's hashes hold for them."""
+    return allows(specifier, platform.python_version())
 
 
 def _admits_this_python(specifier: str) -> bool:

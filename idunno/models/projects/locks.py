@@ -163,11 +163,13 @@ def pipfile_lock(file: Path) -> PackageList:
             one = from_table(name, table | {"extras": ()}, file, indexes)  # their packages are locked too
             source = one.source or ("" if "index" in table else unnamed)
             has_hashes = "version" in table or str(source).endswith(".whl")
-            yield replace(one, source=source, hashes=table.get("hashes", ()) if has_hashes else ())
+            hashes = [digest for digest in table.get("hashes", ()) if digest.startswith(_ALGORITHMS)]
+            yield replace(one, source=source, hashes=hashes if has_hashes else ())
 
     requires = content["_meta"].get("requires", {})
     pythons = python_specifiers(requires.get("python_version") or requires.get("python_full_version", ""))
-    return PackageList(read, sorted(groups.keys() - {MAIN}), lock=Lock(file.name, pythons, has_setuptools=True))
+    lock = Lock(file.name, pythons, has_setuptools=True, is_for_one_system=True)
+    return PackageList(read, sorted(groups.keys() - {MAIN}), lock=lock)
 
 
 def poetry_lock(file: Path) -> PackageList:

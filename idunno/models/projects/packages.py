@@ -221,7 +221,8 @@ def _add_own_packages(draft: StoredList, project: _Project, chosen: Path | None)
     beside_list = chosen.parent if chosen else project.folder
     if project.is_discovered:
         draft.add_to_path(beside_list)
-    for folder in dict.fromkeys([*draft.installed, beside_list]):
+    above_entry = [project.folder / one for one in PurePosixPath(project.entry).parents]
+    for folder in dict.fromkeys([*draft.installed, beside_list, *above_entry]):
         draft.add_metadata(folder)
 
 
@@ -240,6 +241,8 @@ def _notes(draft: StoredList, project: _Project, chosen: Path | None) -> list[st
     included = {file for file, _ in draft.included}
     ignored = [one for one in project.ignored_lists(chosen) if one.resolve() not in included]
     notes = [_choice(project.origin(chosen), ignored), *draft.notes]
+    if draft.relax and (lock := draft.options.lock):
+        notes.append(f"warning: --relax also accepts compiled wheels whose hashes are not in {lock.name}")
     return [*dict.fromkeys(map(one_line, notes)), *_cuda_notice(draft.lines)]
 
 
@@ -289,11 +292,9 @@ def _add_selected(draft: StoredList, file: Path, app: Path, options: ProjectOpti
         draft.notes.append(f"selected in {file}: {' '.join(selection.flags())}")
     if alternatives:
         draft.notes.append(f"not selected in {file}: {some_of(list(alternatives))}")
-    if listing.lock:
-        if unhashed := [line.partition(";")[0] for line in draft.lines if "==" in line and "--hash=" not in line]:
-            draft.notes.append(f"{file} has no hash of a wheel for {some_of(unhashed)}, so only the version is checked")
-        if draft.relax:
-            draft.notes.append(f"--relax also accepts compiled wheels whose hashes are not in {file}")
+    unhashed = [line.partition(";")[0] for line in draft.lines if "==" in line and "--hash=" not in line]
+    if listing.lock and unhashed:
+        draft.notes.append(f"{file} has no hash of a wheel for {some_of(unhashed)}, so only the version is checked")
     return unselected
 
 

@@ -36,15 +36,13 @@ def of_image(image: str) -> str:
 
 
 def unmet(declared: Mapping[str, str]) -> list[str]:
-    """A sentence for each declaration, given by its file, that excludes this interpreter."""
+    """One sentence for all declarations, given by their files, that exclude this interpreter."""
     own = platform.python_version()
-    sources: dict[str, list[str]] = {}
-    for source, wanted in declared.items():
-        if not allows(wanted, own):
-            sources.setdefault(wanted, []).append(source)
-    return [
-        f"{', '.join(files)}: {DECLARES} {wanted}, but idunno runs on Python {own}" for wanted, files in sources.items()
-    ]
+    others = {source: wanted for source, wanted in declared.items() if not allows(wanted, own)}
+    if not others:
+        return []
+    versions = " and ".join(dict.fromkeys(others.values()))
+    return [f"{', '.join(others)}: {DECLARES} {versions}, but idunno runs on Python {own}"]
 
 
 def allows(wanted: str, version: str) -> bool:

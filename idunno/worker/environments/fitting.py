@@ -7,7 +7,7 @@
 # Rule 3: in a conflict, the dependency moves. If none of its releases fits, a package that needs
 #         it moves, and last one that has saved a model file.
 # Rule 4: what locked releases declare of each other does not count: the lock's tool has settled it,
-#         perhaps by an override.
+#         perhaps by an override. Only a lock for one system gets the dependencies that it lacks.
 from __future__ import annotations
 
 import re
@@ -57,6 +57,7 @@ class Fitting:
         self._hashed = {name_of(line.removeprefix(CONSTRAINT)) for line in lines if split_hashes(line)[1]}
         lock, self._is_exact = wanted.options.lock, wanted.is_exact
         self._keeps_pins = self._is_exact or (wanted.options.keeps_pins and wanted.mode != RELAX)
+        self._is_for_one_system = lock is not None and lock.is_for_one_system
         self._locked = set[str]()
         if lock:
             self._hashed &= set(wanted.options.private)
@@ -97,7 +98,7 @@ class Fitting:
         if not self._is_locked(parent, version):
             return True
         if self._is_exact:
-            return False
+            return self._is_for_one_system and dependency not in self._locked
         return dependency not in self._locked or not self._is_locked(dependency, self._held(dependency))
 
     def _is_locked(self, name: str, version: Version | None) -> bool:

@@ -57,7 +57,9 @@ def wrong_hash(wanted: Wanted, wheels: Mapping[str, Path]) -> str:
             return f"{error}: if you trust the workers' index, lock the project again"
         # A lock has no compiled wheels for other Pythons, nor those that were published after it.
         if wanted.is_exact:
-            return f"{error}: if this wheel is newer than the lock, lock the project again, or deploy with --relax"
+            return (
+                f"{error}: if the lock predates this wheel or is for another system, renew it, or deploy with --relax"
+            )
     return ""
 
 

@@ -11,10 +11,11 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.indexes import CUDA_NOTICE
+from idunno.runner import relaxed
 from idunno.worker.environments.environments import Progress
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, worker
-from tests.support.samples.package_lists import PYPI, packages
+from tests.support.samples.package_lists import PYPI, packages, stored
 from tests.support.samples.wheels import wheel
 
 pytestmark = pytest.mark.slow
@@ -55,6 +56,7 @@ class Project:
         found = packages(self.root, files, **options)
         sent = [store.file(one.name, one.path.read_bytes() if one.path else one.content) for one in found.files]
         async with node.held(sent, self.progress) as folder:
+            self.environment = folder
             return " ".join(sorted(path.stem for path in Path(folder).glob("*.dist-info")))
 
 
@@ -111,6 +113,16 @@ async def test_a_pylock_for_another_python_is_refused(project, head, tail):
     lock["pylock.toml"] += tail
     with pytest.raises(Unresolvable, match=rf"3\.99.*Python 3\.{sys.version_info.minor}"):
         await project.install(lock)
+
+
+async def test_a_lock_of_pipenv_gets_the_dependencies_that_its_system_did_not_need(project, monkeypatch):
+    wheel(project.index, "booster", "1.0", "low<2", "spare ; sys_platform == 'linux'")
+    lock = '{"_meta": {}, "default": {"booster": {"version": "==1.0"}, "low": {"version": "==2.0"}}}'
+    assert await project.install({"Pipfile.lock": lock}) == "booster-1.0 low-2.0 setuptools-70.0 spare-2.0"
+    (project.folder / "requirements.txt").write_bytes(stored(packages(project.root, {})))
+    monkeypatch.syspath_prepend(project.environment)
+    (warning,) = relaxed.changes(project.folder)
+    assert "spare" in warning
 
 
 async def test_other_locks_for_another_python_fail_only_without_a_wheel(project):

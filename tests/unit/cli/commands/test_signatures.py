@@ -111,6 +111,7 @@ def test_deploy_says_if_the_model_failed_on_all_synthetic_inputs(idunno: Termina
         idunno.fake.world.model_story = [model("dog")]
         said = idunno.ok("deploy", "dog", str(tmp_path / "dog.onnx")).err
         assert (told in said, "is untested" in said) == (True, bool(told))
+        assert ("warning: version" in said) == ("NotFittedError" in why)
 
 
 def test_json_has_every_field_also_those_with_usual_values(idunno: Terminal) -> None:

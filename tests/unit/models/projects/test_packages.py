@@ -52,7 +52,7 @@ def test_a_lock_gives_its_main_packages_with_extras_and_markers(tmp_path, files,
     found = packages(tmp_path, files, encoding)
     assert required(found) == ["loop==1 --hash=sha256:ab", "web==1 --hash=sha256:ab"]
     assert required(found, sys_platform="win32") == ["color==1", *required(found)]
-    assert found.machine_version == 9
+    assert found.machine_version == 8
 
 
 @pytest.mark.parametrize("files", locks(PRIVATE))

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import json
 import pickle
+import sys
 from importlib.metadata import distributions
+from unittest.mock import AsyncMock
 
 import pytest
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import Incompatible, InvalidArgument
+from idunno.client.compat import with_installable_lock
+from idunno.models.kinds import FoundModel
 from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE
-from idunno.models.kinds.install_options import read_options
+from idunno.models.kinds.install_options import Lock, python_warnings, read_options
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.requirements import FIT, read_mode
-from tests.support.samples.package_lists import PYPI, entries, packages, required, stored
+from idunno.models.starts.pythons import unmet
+from tests.support.samples.package_lists import PRIVATE, PYPI, entries, packages, required, stored
 
 TORCH = "https://download.pytorch.org/whl"
 STANDARD = """project = {name = "own", dependencies = ["a==1"], optional-dependencies.Very_Fast = ["fast==1"]}
@@ -177,6 +182,43 @@ def test_a_computed_version_is_reported_only_to_code_that_may_read_it(tmp_path, 
     found = packages(tmp_path, files | {"requirements.txt": ".", "app.py": code})
     assert required(found) == ["b==1"]
     assert ("warning" in str(found.notes)) == bool(code)
+
+
+def test_the_project_has_metadata_if_its_list_is_in_another_folder(tmp_path):
+    found = packages(tmp_path, {"setup.py": "setup(name='own', version='1')", "requirements/prod.txt": "a"})
+    assert "own-1.dist-info/METADATA" in [file.name for file in found.files]
+
+
+def test_relaxing_an_exported_lock_warns_of_its_hashes(tmp_path):
+    exported = stored(packages(tmp_path / "a", PROJECTS[2])).decode()
+    found = packages(tmp_path / "b", {"requirements.txt": exported}, is_discovered=False, relax=True)
+    assert any(note.startswith("warning:") and "hashes" in note for note in found.notes)
+
+
+def test_only_a_strict_lock_minds_the_patch_release_of_python():
+    later = (f">=3.{sys.version_info.minor}.99",)
+    assert not Lock("uv.lock", later).mismatch()
+    assert Lock("pylock.toml", later, is_strict=True).mismatch()
+
+
+@pytest.mark.parametrize("declared", [{}, {".python-version": "3.99", "pyproject.toml": ">=3.99"}])
+def test_a_project_for_another_python_gets_one_warning(declared):
+    (warning,) = python_warnings(unmet(declared), Lock("uv.lock", (">=3.99",)))
+    assert all(word in warning for word in (*declared, "uv.lock", "3.99", "hashes"))
+
+
+@pytest.mark.real_time
+async def test_a_cluster_that_is_not_upgraded_gets_the_versions_of_a_lock(tmp_path):
+    pin = {"version": "==1", "hashes": ["sha256:ab"]}
+    indexes = [{"name": "ours", "url": PRIVATE}]
+    lock = {"_meta": {"sources": indexes}, "default": {"a": pin | {"index": "pypi"}, "b": pin | {"index": "ours"}}}
+    chosen, client = packages(tmp_path, {"Pipfile.lock": json.dumps(lock)}), AsyncMock()
+    found = FoundModel("web", chosen.files, machine_version=chosen.machine_version)
+    assert await with_installable_lock(client, found) == found
+    client._check_upgraded.side_effect = Incompatible("not upgraded")
+    reduced = await with_installable_lock(client, found)
+    assert stored(reduced).decode().splitlines() == [FIT, "a==1", "b==1 --hash=sha256:ab"]
+    assert reduced.warnings
 
 
 def test_a_virtual_project_has_no_metadata(tmp_path):
