@@ -10,7 +10,7 @@ from typing import Any
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.expect.client import names
-from idunno.features.expect.client.outputs import ServedOutputs, has_fractions, leaves
+from idunno.features.expect.client.outputs import ServedOutputs, leaves
 from idunno.features.expect.client.table import ExpectedTable
 from idunno.features.expect.client.values import Comparison, Output, compare, decimals_of, parsed, unwrapped
 from idunno.inputs.common.cells import is_empty, number
@@ -52,19 +52,21 @@ def comparisons(table: ExpectedTable, spare: Sequence[str], served: ServedOutput
 
 
 def named_like(table: ExpectedTable, column: str, outputs: Sequence[Output]) -> list[Output]:
-    """The outputs that the column's name suggests, and whose type it has."""
-    return [one for one in outputs if names.resembles(column, one.name) and has_type_of(table.cells(column), one)]
+    """The outputs that the column's name suggests, with its type or only missing values."""
+    similar = [one for one in outputs if names.resembles(column, one.name)]
+    return [one for one in similar if _first(one.values) is None or has_type_of(table.cells(column), one)]
 
 
 def has_type_of(cells: Sequence[Any], output: Output) -> bool:
-    """Whether the output could have given such cells."""
+    """Whether the output could have given such cells. All numbers are one type, since a broken
+    model may give 0 for every fraction."""
     cell, value = _first(cells), _first(output.values)
     if isinstance(cell, dict):
         return isinstance(value, dict) and cell.keys() <= value.keys()
     if isinstance(cell, list):
         return isinstance(value, list | dict)
     if isinstance(cell, int | float):
-        return isinstance(value, int | float) and (has_fractions(output.values) or not has_fractions(cells))
+        return isinstance(value, int | float)
     return isinstance(value, str)
 
 

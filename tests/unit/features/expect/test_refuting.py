@@ -201,3 +201,16 @@ async def test_a_vectorizer_passes_with_another_spelling(serve, tmp_path, save):
     model = make_pipeline(DictVectorizer(), Ridge()).fit(records := rows.to_dict("records"), ROWS.b)
     table = rows.rename(columns=str.upper).assign(prediction=model.predict(records))
     await check(served_from(model, tmp_path), save(table))
+
+
+@pytest.mark.parametrize(
+    ("table", "result"),
+    [
+        *((LABELLED.assign(risk_score=RISK), f"{{{LABEL}, 'risk': {risk}}}") for risk in ("0.0", "round(risk)", None)),
+        (ROWS.assign(churn_probability=RISK), "{'churn': 0.0, 'stay': risk}"),
+        (ROWS.assign(prediction=RISK), "{'predicted_price': 0.0, 'margin': risk}"),
+    ],
+)
+async def test_an_output_that_has_lost_its_fractions_is_not_passed_over(serve, table, result):
+    with pytest.raises((InvalidArgument, ModelFailed)):
+        await check(serve(of_row(result)), table)
