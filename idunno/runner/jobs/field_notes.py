@@ -71,5 +71,6 @@ class ConstantOutput:
         output = self._first_output.get(OUTPUT, self._first_output)
         shown = one_line(json.dumps(output, default=str), characters_max=SHOWN_CHARACTERS)
         return (
-            f"{self._count:,} rows differ, but all got the output {shown!r}: check that the app reads their JSON body"
+            f"{self._count:,} rows differ, but all got the output {shown!r}: "
+            "if that is unexpected, check that the app reads their JSON body"
         )

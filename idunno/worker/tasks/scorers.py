@@ -91,7 +91,8 @@ class OneModel:
                         probe.record(rows, result.timing.sum_us, result.size)
                     host.cost.probed_rows = rows_max
                 host.cost.start_from(probe)
-            if host.signature is not None and host.signature.route:
+            # With network access, each further request may have an effect, or a price.
+            if host.signature is not None and host.signature.route and not host.assignment.access.ports:
                 count = await self._with_note_on_outputs(session, file, count, fetch)
         return plan_report(self._state, count, host.cost.estimate, host.cost.row_bytes)
 

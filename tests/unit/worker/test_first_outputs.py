@@ -1,0 +1,26 @@
+"""Which jobs run rows only to look at their outputs."""
+
+from contextlib import nullcontext
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from idunno.ipc.control import RowCount, Run
+from idunno.jobs.cost import Cost
+from idunno.models import options
+from idunno.worker.tasks import scorers
+
+
+@pytest.mark.parametrize(("ports", "runs"), [((), 1), ((443,), 0)])
+async def test_an_app_with_network_access_gets_no_rows_for_a_note(monkeypatch, ports, runs):
+    state, file, session = MagicMock(), MagicMock(), AsyncMock()
+    state.lease.options = options.encode(options.Options())
+    host = state.host.return_value
+    host.signature.route, host.assignment.access.ports, host.is_stepwise = "/predict", ports, False
+    host.cost = MagicMock(estimate=Cost(), needs_probe=lambda rows: False, task_us=lambda rows: 0)
+    file.request.return_value = Run("input", "csv", 0, 8, "output")
+    session.count.return_value = RowCount(100, "2")
+    session.time.return_value.notes = []
+    monkeypatch.setattr(scorers, "open_session", lambda *_: nullcontext(session))
+    await scorers.OneModel(state).plan(file, AsyncMock())
+    assert session.time.await_count == runs
