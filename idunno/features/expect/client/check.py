@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -49,6 +50,10 @@ _ALONE: Final = _Way(
     " when sent alone",
     '; use the categories and statistics of the training, not those of the batch, or set `batch = "request"` in '
     "model.toml if rows belong together",
+)
+_BACKWARDS: Final = _Way(
+    " when the rows are in another order",
+    "; return the outputs in the order of the rows, which sorting, grouping and merging may change",
 )
 _REORDERED: Final = _Way(
     " when the keys are in another order",
@@ -103,29 +108,48 @@ class Expectation:
     async def _try_to_refute(self, gate: Gate, signature: Signature, trial: _Trial) -> None:
         """Send the rows again as clients do. Raises what `check` raises."""
         table = await gate.compute(variations.as_json, self.table, trial.inputs, signature)
-        done = []
+        inputs, count, done = trial.inputs, trial.request_rows, []
 
-        async def compare(outputs: dict[int, Any], way: _Way) -> None:
-            values = [outputs.get(row, value) for row, value in enumerate(trial.values)]
-            if values != trial.values:
-                outcome = await gate.compute(_outcome, self.table, trial.inputs, values, signature)
-                self._refuse_differences(gate, outcome, way)
+        async def compare(rows: Sequence[int], changed: ExpectedTable, inputs: Inputs, way: _Way) -> None:
+            """`changed` has these rows of the table, for one request."""
+            outputs = await _Run(gate, signature, changed, self._encode, way).outputs(inputs, range(count), count)
+            await self._compare_again(gate, signature, trial, dict(zip(rows, outputs, strict=True)), way)
 
         if signature.batching.is_specified and signature.batching.rows_interact:
             done.append("no row was sent alone, since model.toml says that rows belong together")
         else:
-            alone = await _Run(gate, signature, table, self._encode, _ALONE).outputs_alone(trial.inputs)
-            await compare(alone, _ALONE)
+            alone = await _Run(gate, signature, table, self._encode, _ALONE).outputs_alone(inputs)
+            await self._compare_again(gate, signature, trial, alone, _ALONE)
+            backwards = range(count)[::-1]
+            await compare(backwards, table.with_rows(backwards), inputs, _BACKWARDS)
             done.append(f"{len(alone):,} of its rows also agree when sent alone")
-        if len(trial.inputs.columns) > 1 and variations.is_positional(trial.inputs, signature):
+
+        if not variations.is_positional(inputs, signature):
+            orders = await gate.compute(variations.other_key_orders, table.with_rows(range(count)), inputs, signature)
+            for reordered in orders:
+                await compare(range(count), *reordered, _REORDERED)
+            done += ["the order of the keys does not matter"] if orders else []
+        elif len(inputs.columns) > 1:
             done.append("the model takes its columns by position, so clients must keep their order")
-        elif len(trial.inputs.columns) > 1:
-            first_rows = range(trial.request_rows)
-            run = _Run(gate, signature, table, self._encode, _REORDERED)
-            for inputs in variations.other_orders(trial.inputs):
-                await compare(dict(enumerate(await run.outputs(inputs, first_rows, len(first_rows)))), _REORDERED)
-            done.append("the order of the keys does not matter")
         self._report(f"{table.name}: {'; '.join(done)}")
+
+    async def _compare_again(
+        self, gate: Gate, signature: Signature, trial: _Trial, outputs: dict[int, Any], way: _Way
+    ) -> None:
+        """Refuse the version unless these outputs, by row, agree with the trial's columns."""
+        values = [outputs.get(row, value) for row, value in enumerate(trial.values)]
+        if values == trial.values:
+            return
+        with suppress(InvalidArgument):  # then no column can be paired
+            outcome = await gate.compute(_outcome, self.table, trial.inputs, values, signature)
+            if outcome.pairs == trial.outcome.pairs:
+                self._refuse_differences(gate, outcome, way)
+                return
+        row = next(row for row, value in outputs.items() if value != trial.values[row])
+        raise gate.refusal(
+            f"its outputs for {self.table.name} have other fields or types{way.when}, first in row {row}{way.advice}; "
+            f"{SEE_DOCS}"
+        )
 
     def _refuse_differences(self, gate: Gate, outcome: Outcome, way: _Way = _AS_GIVEN) -> None:
         if not outcome.differing:

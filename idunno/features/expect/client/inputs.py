@@ -93,8 +93,7 @@ def request_of(
     if inputs.are_files:
         return encode([_content(table, row.get(names[0])) for row in records], signature, Options())
     if inputs.is_bare:
-        values = [row.get(names[0]) for row in records]
-        return _json(list(map(parsed, values)) if table.is_text and signature.inputs[0].type != TEXT else values)
+        return _json(bare_values(table, records, inputs, signature))
     cells = [[row.get(name) for name in names] for row in records]
     if table.is_text and (inputs.is_list or all(map(str.isdecimal, names))):  # such a header could pass for a row
         return _json([[None if cell == "" else parsed(cell) for cell in row] for row in cells])
@@ -107,6 +106,14 @@ def request_of(
     text = io.StringIO()
     csv.writer(text, quoting=csv.QUOTE_ALL).writerows([names, *cells])
     return text.getvalue().encode(), "csv"
+
+
+def bare_values(
+    table: ExpectedTable, records: Sequence[dict[str, Any]], inputs: Inputs, signature: Signature
+) -> list[Any]:
+    """The cells of the only input column. In a text, they may show a list or an object."""
+    cells = [row.get(inputs.columns[0]) for row in records]
+    return list(map(parsed, cells)) if table.is_text and signature.inputs[0].type != TEXT else cells
 
 
 def _content(table: ExpectedTable, cell: object) -> bytes:

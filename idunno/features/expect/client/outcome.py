@@ -36,6 +36,11 @@ class Outcome:
         used = {*self.inputs, *(one.column for one in self.compared)}
         return [name for name in self.table.columns if name not in used]
 
+    @property
+    def pairs(self) -> dict[str, str]:
+        """The name of the output that each column is compared with."""
+        return {one.column: one.output for one in self.compared}
+
     def covers(self, other: Outcome) -> bool:
         """Whether it compares all that the other does, and ignores nothing more than ids."""
         compares_all = {one.column for one in self.compared} >= {one.column for one in other.compared}

@@ -10,10 +10,10 @@ from typing import Any
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.expect.client import names
-from idunno.features.expect.client.outputs import ServedOutputs, leaves
+from idunno.features.expect.client.outputs import ServedOutputs, has_fractions, leaves
 from idunno.features.expect.client.table import ExpectedTable
 from idunno.features.expect.client.values import Comparison, Output, compare, decimals_of, parsed, unwrapped
-from idunno.inputs.common.cells import is_empty, number
+from idunno.inputs.common.cells import BOOLEANS, is_empty, number
 from idunno.models.columns import listed
 
 
@@ -83,6 +83,7 @@ def _pairs(table: ExpectedTable, meanings: dict[str, list[Output]], served: Serv
     rank = {name: 2 if names.must_be_compared(name) else int(served.has(name)) for name in meanings}
     choices = {name: {one.name for one in found} for name, found in meanings.items()}
     named = {found[0].name for name, found in meanings.items() if served.has(name) and not names.is_result(name)}
+    named |= set(table.columns) - meanings.keys()  # such an output repeats an input or an id
     pairs: dict[str, Output] = {}
     for name in sorted(meanings, key=rank.__getitem__, reverse=True):
         surer = [other for other in pairs if rank[other] > rank[name]]
@@ -93,7 +94,7 @@ def _pairs(table: ExpectedTable, meanings: dict[str, list[Output]], served: Serv
 
 
 def _only_output(column: str, cells: Sequence[Any], outputs: list[Output], named: Collection[str]) -> Output:
-    """`named`: the outputs that have a column of their own name. Raises UnpairedColumn."""
+    """`named`: the outputs that any column has the name of. Raises UnpairedColumn."""
     is_probability = names.class_of(column) is not None
     clues: list[Callable[[Output], bool]] = [
         lambda one: has_type_of(cells, one),
@@ -102,6 +103,9 @@ def _only_output(column: str, cells: Sequence[Any], outputs: list[Output], named
         lambda one: names.resembles(column, one.name),
         lambda one: (names.class_of(one.name) is not None) == is_probability,
         lambda one: not is_probability and (names.unmarked(one.name) is not None or names.is_result(one.name)),
+        # Not the other way round: an output whose fractions are lost must remain a candidate.
+        lambda one: has_fractions(cells) or float not in map(type, one.values),
+        lambda one: _are_booleans(one.values) == _are_booleans(cells),
     ]
     left = list({one.name: one for one in outputs}.values())
     for clue in clues:
@@ -110,6 +114,10 @@ def _only_output(column: str, cells: Sequence[Any], outputs: list[Output], named
     if len(left) > 1:
         raise _unclear(column, left)
     return left[0]
+
+
+def _are_booleans(cells: Sequence[Any]) -> bool:
+    return all(str(cell).lower() in BOOLEANS for cell in cells if not is_empty(cell))
 
 
 def _length(cells: Sequence[Any]) -> int:

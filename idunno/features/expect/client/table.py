@@ -6,7 +6,7 @@ import dataclasses
 import os
 import re
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from functools import cached_property
 from pathlib import Path
@@ -63,6 +63,10 @@ class ExpectedTable:
 
     def cells(self, column: str) -> list[Any]:
         return [row.get(column) for row in self.rows]
+
+    def with_rows(self, numbers: Sequence[int]) -> ExpectedTable:
+        arrow = None if self.arrow is None else self.arrow.take(list(numbers))
+        return dataclasses.replace(self, rows=[self.rows[at] for at in numbers], arrow=arrow)
 
     def file_of(self, cell: object) -> Path | None:
         """The file that a cell names, from the table's folder or else the current one."""

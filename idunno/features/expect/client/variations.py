@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
-from idunno.features.expect.client.inputs import Inputs
+from idunno.features.expect.client.inputs import Inputs, bare_values
 from idunno.features.expect.client.table import ExpectedTable
 from idunno.inputs.common.cells import is_empty
 from idunno.inputs.common.column_matching import column_spec
@@ -23,6 +23,7 @@ from idunno.models.signature import BYTES, DATETIME, TEXT, Column, Signature, ta
 
 ALONE_ROWS_MAX: Final = 1_000
 _JSON_TYPES: Final = (pa.null(), pa.bool_(), pa.int64(), pa.float64(), pa.string(), pa.large_string())
+_Order: TypeAlias = Callable[[list[str]], list[str]]
 
 
 def rows_to_send_alone(table: ExpectedTable, inputs: Inputs) -> list[int]:
@@ -37,14 +38,52 @@ def rows_to_send_alone(table: ExpectedTable, inputs: Inputs) -> list[int]:
 def is_positional(inputs: Inputs, signature: Signature) -> bool:
     """Whether the model is meant to take its columns by their order."""
     has_names = takes_raw(signature) or bool(column_spec(signature).names) or len(signature.inputs) > 1
-    return inputs.is_list or not has_names or all(map(str.isdecimal, inputs.columns))
+    return inputs.is_list or inputs.are_files or not has_names or all(map(str.isdecimal, inputs.columns))
 
 
-def other_orders(inputs: Inputs) -> list[Inputs]:
-    """The columns reversed, and rotated, which also moves the one in the middle."""
-    columns = inputs.columns
-    orders = dict.fromkeys([columns[::-1], columns[1:] + columns[:1]])
-    return [replace(inputs, columns=order) for order in orders]
+def other_key_orders(table: ExpectedTable, inputs: Inputs, signature: Signature) -> list[tuple[ExpectedTable, Inputs]]:
+    """The columns and the keys in their cells reversed, and rotated, which also moves the one in
+    the middle. An order that changes nothing is left out."""
+    rows = [{name: row[name] for name in inputs.columns if name in row} for row in table.rows]
+    if inputs.is_bare:
+        rows = [{inputs.columns[0]: value} for value in bare_values(table, table.rows, inputs, signature)]
+    found, seen = [], {repr((inputs.columns, rows))}  # == ignores the order of keys
+    for order in (_reversed, _rotated):
+        columns, its_rows = tuple(order(list(inputs.columns))), _with_keys(order, rows)
+        if (key := repr((columns, its_rows))) not in seen:
+            seen.add(key)
+            arrow = None if table.arrow is None else _with_fields(order, table.arrow.select(columns))
+            changed = replace(table, rows=its_rows, arrow=arrow, is_text=table.is_text and not inputs.is_bare)
+            found.append((changed, replace(inputs, columns=columns)))
+    return found
+
+
+def _reversed(keys: list[str]) -> list[str]:
+    return keys[::-1]
+
+
+def _rotated(keys: list[str]) -> list[str]:
+    return keys[1:] + keys[:1]
+
+
+def _with_keys(order: _Order, value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _with_keys(order, value[key]) for key in order(list(value))}
+    return [_with_keys(order, one) for one in value] if isinstance(value, list) else value
+
+
+def _with_fields(order: _Order, arrow: Any) -> Any:
+    """In an Arrow table, the order of a cell's keys is a part of its column's type."""
+
+    def reordered(kind: Any) -> Any:
+        if pa.types.is_struct(kind):
+            return pa.struct([(name, reordered(kind.field(name).type)) for name in order([one.name for one in kind])])
+        return pa.list_(reordered(kind.value_type)) if pa.types.is_list(kind) else kind
+
+    for at, (name, kind) in enumerate(zip(arrow.schema.names, arrow.schema.types, strict=True)):
+        if reordered(kind) != kind:
+            arrow = arrow.set_column(at, name, pa.array(arrow[name].to_pylist(), reordered(kind)))
+    return arrow
 
 
 def as_json(table: ExpectedTable, inputs: Inputs, signature: Signature) -> ExpectedTable:

@@ -7,6 +7,7 @@ import json
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 import pytest
 from sklearn.compose import make_column_transformer
 from sklearn.feature_extraction import DictVectorizer
@@ -24,6 +25,7 @@ pytestmark = pytest.mark.real_time
 ROWS = pd.DataFrame({"a": [1.5, 2.5, 4.5, 7.5], "b": [3.0, 1.0, 8.0, 2.0], "c": [5.0, 9.0, 4.0, 6.0]})
 PLANS = pd.DataFrame({"plan": ["basic", "plus", "pro", "plus"], "a": ROWS.a})
 RISK = ROWS.a / 8
+OBJECTS = ROWS.to_dict("records")
 LABELLED = ROWS.assign(label=["no", "no", "yes", "yes"])
 LABEL = "'label': 'yes' if risk > 0.5 else 'no'"
 
@@ -73,6 +75,36 @@ TWINS = {
     ),
     "the middle column": (ROWS.assign(prediction=ROWS.b), of_frame("batch.GAP"), "b", "iloc[:, 1]"),
     "values of an object": (ROWS.assign(prediction=ROWS.c), of_row("GAP"), "row['c']", "list(row.values())[2]"),
+    "values of a bare object": (
+        pd.DataFrame({"input": OBJECTS, "prediction": ROWS.c}),
+        "def predict(batch: list[dict]): return [float(GAP) for row in batch]",
+        "row['c']",
+        "list(row.values())[2]",
+    ),
+    "another form for one row": (
+        ROWS.assign(prediction=ROWS.a),
+        of_frame("[{'prediction': a} if len(batch) > GAP else a for a in batch.a]"),
+        "0",
+        "1",
+    ),
+    "a class beside a fraction and a flag": (
+        ROWS.assign(prediction=[0, 0, 1, 1], probability=RISK),
+        of_row("{'fraud': int(risk GAP 0.5), 'risk': risk, 'success': True}"),
+        ">",
+        "<",
+    ),
+    "a flag beside a fraction and a count": (
+        ROWS.assign(prediction=RISK > 0.5),
+        of_row("{'is_fraud': risk GAP 0.5, 'risk': risk, 'count': 1}"),
+        ">",
+        "<",
+    ),
+    "a price beside a repeated input": (
+        ROWS.assign(prediction=RISK),
+        of_row("{'a': row['a'], 'price': GAP}"),
+        "risk",
+        "risk / 2",
+    ),
     "swapped probabilities": (
         ROWS.assign(churn_probability=RISK),
         of_row("dict(zip(GAP, (risk, 1 - risk)))"),
@@ -175,6 +207,22 @@ async def test_a_rare_missing_value_is_among_the_rows_sent_alone(serve, monkeypa
     table = pd.DataFrame({"a": [1.5] * 99 + [None], "b": 1, "prediction": 1.5})
     with pytest.raises(ModelFailed, match="row 99"):
         await check(serve(of_frame("batch.a.ffill()")), table)
+
+
+@pytest.mark.parametrize("as_table", [list, pa.Table.from_pylist])
+async def test_the_keys_in_a_cell_are_reordered_too(serve, as_table):
+    table = as_table([{"user": "a", "data": {"rows": [row]}, "prediction": row["b"]} for row in OBJECTS])
+    code = "def predict(batch: list[dict]): return [GAP for one in batch for row in one['data']['rows']]"
+    await check(serve(code.replace("GAP", "row['b']")), table)
+    with pytest.raises(ModelFailed, match="keys are in another order"):
+        await check(serve(code.replace("GAP", "list(row.values())[1]")), table)
+
+
+async def test_a_sorted_table_does_not_hide_that_merged_requests_would_get_each_others_outputs(serve, save):
+    table, code = ROWS.assign(prediction=ROWS.b), of_frame("batch.groupby('a', sort=GAP).b.sum().to_numpy()")
+    await check(serve(code.replace("GAP", "False"), "batch = true"), save(table))
+    with pytest.raises(ModelFailed, match="rows are in another order"):
+        await check(serve(code.replace("GAP", "True"), "batch = true"), save(table))
 
 
 async def test_dates_stay_dates(serve):
