@@ -46,7 +46,9 @@ def install(wanted: Wanted) -> None:
         fixed = [one for one in roots if one.constraint or one.link] if wanted.mode else []
         fitting = Fitting(wanted, lambda name: _releases(name, candidates(name), fixed))
         if lacking := fitting.lacking():
-            _refuse(_no_wheel(lacking, fitting), wanted)
+            _refuse(
+                _no_wheel(lacking, fitting), wanted, is_private=not lacking.keys().isdisjoint(wanted.options.private)
+            )
         if not wanted.mode:
             return original(self, roots, check_supported_wheels)
         finder.find_all_candidates = lambda name: _among(candidates(name), set(fitting.releases(name_of(name))))
@@ -143,10 +145,13 @@ def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
     return f"the workers' index has no wheel that works on {PYTHON} for {listed}"
 
 
-def _refuse(why: str, wanted: Wanted) -> NoReturn:
+def _refuse(why: str, wanted: Wanted, *, is_private: bool = False) -> NoReturn:
+    """`is_private`: a package of a private index is lacking, which --relax never moves."""
     first = "change the list" if wanted.mode == RELAX else "deploy with --relax for the nearest releases that work"
+    if is_private:
+        first = "add its private index to each worker with `pip config set global.extra-index-url URL`"
     advice = f"{first}, or build wheels in the project's folder with {BUILD}"
-    if named := wanted.options.public_indexes:
+    if (named := wanted.options.public_indexes) and not is_private:
         advice = (
             f"add the project's index to each worker with `pip config set global.extra-index-url {named[0]}`, {advice}"
         )

@@ -15,7 +15,7 @@ from idunno.runner import relaxed
 from idunno.worker.environments.environments import Progress
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, worker
-from tests.support.samples.package_lists import PYPI, packages, stored
+from tests.support.samples.package_lists import PRIVATE, PYPI, packages, stored
 from tests.support.samples.wheels import wheel
 
 pytestmark = pytest.mark.slow
@@ -157,6 +157,13 @@ async def test_a_private_index_must_be_one_of_the_workers(project, tmp_path):
     with pytest.raises(ModelFailed, match="pip config set"):
         await project.install(files)
     assert "spare-7.0" in await project.install(files, more_links=ours)
+
+
+async def test_a_private_package_that_the_workers_lack_needs_its_index_and_not_relax(project):
+    lock = {name: text.replace(PYPI, PRIVATE) for name, text in project.lock("low-7.0").items()}
+    with pytest.raises(ModelFailed, match=r"low==7\.0.*extra-index-url") as raised:
+        await project.install(lock)
+    assert "--relax" not in str(raised.value)
 
 
 async def test_indirect_cuda_is_told_and_the_remedy_avoids_it(project):
