@@ -26,6 +26,8 @@ INDEX: Final = "--index-url"
 """Stands for every way to name an index, or a folder of wheels."""
 PRE: Final = "--pre"
 NO_INDEX: Final = "--no-index"
+SETTINGS: Final = ("pyproject.toml", "uv.toml", "Pipfile", "pip.conf", "pip.ini")
+"""The files that may name indexes, whichever file lists the packages."""
 _CONDA_BUILD: Final = re.compile(r"file:.*_\d{10,13}/work\b(?:.*/\w+-(\d[\w.]*)-.*\.whl)?")
 """Where `pip freeze` says that a package of conda came from, with its version if that shows."""
 _INDEXES: Final = ("-i", INDEX, "--extra-index-url")
@@ -115,8 +117,9 @@ def pyproject(file: Path) -> PackageList:
         defaults = groups
     elif "poetry" in tools or file.with_name("poetry.lock").is_file():
         defaults = [name for name in groups if not poetry_groups.get(name, {}).get("optional")]
+    extras = [*_extras(content), *by_name(_dynamic(content, "optional-dependencies"))]
     read = partial(_pyproject_packages, content, file)
-    return PackageList(read, groups, list(_extras(content)), list(map(name_of, defaults)))
+    return PackageList(read, groups, extras, list(map(name_of, defaults)))
 
 
 def poetry_tables(content: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
@@ -141,12 +144,7 @@ def _extras(content: Mapping[str, Any]) -> dict[str, Any]:
 def _pyproject_packages(content: Mapping[str, Any], file: Path, selection: Selection) -> Iterator[Listed]:
     tools = content.get("tool", {})
     uv, tables = tools.get("uv", {}), poetry_tables(content)
-    indexes = [
-        *tools.get("poetry", {}).get("source", ()),
-        *uv.get("index", ()),
-        *tools.get("pdm", {}).get("source", ()),
-    ]
-    indexes += [{"url": url} for url in (uv.get("index-url", ""), *uv.get("extra-index-url", ()))]
+    indexes = _indexes_of(tools)
     for index in indexes:
         yield from _index(index, is_explicit=index.get("explicit") or index.get("priority") == "explicit")
     yield from (links_at(place, file) for place in uv.get("find-links", ()))
@@ -166,8 +164,32 @@ def _pyproject_packages(content: Mapping[str, Any], file: Path, selection: Selec
             for table in tables_of(value):
                 if name != "python" and (not table.get("optional") or name_of(name) in optional):
                     yield from_table(name, table, file, indexes)
-    for name in strings_in(tools.get("setuptools", {}).get("dynamic", {}).get("dependencies", {}).get("file", ())):
-        yield Listed("-r", source=file.parent / name)
+    dynamic_extras = by_name(_dynamic(content, "optional-dependencies"))
+    for table in (_dynamic(content, "dependencies"), *(dynamic_extras.get(extra, {}) for extra in selection.extras)):
+        yield from (Listed("-r", source=file.parent / name) for name in strings_in(table.get("file", ())))
+
+
+def _dynamic(content: Mapping[str, Any], field: str) -> dict[str, Any]:
+    """Where setuptools reads a field of the project from."""
+    return dict(content.get("tool", {}).get("setuptools", {}).get("dynamic", {}).get(field, {}))
+
+
+def _indexes_of(tools: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    uv = tools.get("uv", {})
+    tables = [*tools.get("poetry", {}).get("source", ()), *uv.get("index", ()), *tools.get("pdm", {}).get("source", ())]
+    return [*tables, *({"url": url} for url in (uv.get("index-url", ""), *uv.get("extra-index-url", ())))]
+
+
+def indexes_in(file: Path) -> list[str]:
+    """The URLs in one of SETTINGS."""
+    if file.name.startswith("pip."):
+        sections = setup_sections(file).values()
+        values = (value for one in sections for key, value in one.items() if re.search("index.url|find.links", key))
+        return [url for value in values for url in value.split() if "://" in url]
+    content = toml_in(file)
+    tools = {"uv": content} if file.name == "uv.toml" else content.get("tool", {})
+    tables = [*content.get("source", ()), *_indexes_of(tools), *_indexes_of({"uv": tools.get("uv", {}).get("pip", {})})]
+    return [table["url"] for table in tables if table.get("url")]
 
 
 def _standard_lines(content: Mapping[str, Any], selection: Selection) -> Iterator[str]:

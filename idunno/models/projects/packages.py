@@ -9,7 +9,7 @@ import ast
 import re
 import shlex
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -22,7 +22,7 @@ from idunno.models import requirements
 from idunno.models.kinds.code_paths import imports
 from idunno.models.kinds.contents import is_pickle, pieces
 from idunno.models.kinds.files import REQUIREMENTS, made_file, requirements_in
-from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda
+from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda, is_pypi, private, shown
 from idunno.models.kinds.install_options import InstallOptions, read_options
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for
@@ -31,8 +31,9 @@ from idunno.models.kinds.usage import modules_of, used_models
 from idunno.models.projects import package_lists
 from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
 from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.package_lists import INCLUDES, INDEX
-from idunno.models.projects.selection import DEVELOPMENT, Listed
+from idunno.models.projects.own_package import PROJECT_FILES
+from idunno.models.projects.package_lists import INCLUDES, INDEX, SETTINGS
+from idunno.models.projects.selection import DEVELOPMENT, Listed, Selection
 from idunno.models.projects.stored_list import StoredList, open_list, reading
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX
 
@@ -134,6 +135,13 @@ class _Project:
             return "the model's files"
         return "its imports" if self.is_searched else "the nodes' own Python"
 
+    def settings(self) -> list[Path]:
+        """The files in which tools may find an index, from the entry's folder upwards."""
+        if self.mode or not self.root.is_dir():
+            return []
+        files = (self.root / one / name for one in PurePosixPath(self.entry or "_").parents for name in SETTINGS)
+        return [one for one in files if one.is_file() and one.resolve().is_relative_to(self.root.resolve())]
+
     def ignored_lists(self, chosen: Path | None) -> list[Path]:
         if self.mode:
             return []
@@ -162,7 +170,7 @@ def _kept(project: _Project, options: ProjectOptions) -> Packages:
     if (ignored := project.ignored_lists(None)) or options.relax:
         notes.append(_choice(project.origin(None), ignored))
     if project.own_list in project.lists:  # a kind speaks for the packages that it chooses
-        notes += _cuda_notice(lines_of(content))
+        notes += [*_unused_indexes(project, ()), *_cuda_notice(lines_of(content))]
     is_unfitted_code = project.entry.endswith(".py") and project.is_generated and not project.mode
     if is_unfitted_code and requirements.read_preferences(content):
         # A saved release without a wheel gives way to the nearest one, not to the newest.
@@ -241,9 +249,24 @@ def _notes(draft: StoredList, project: _Project, chosen: Path | None) -> list[st
     included = {file for file, _ in draft.included}
     ignored = [one for one in project.ignored_lists(chosen) if one.resolve() not in included]
     notes = [_choice(project.origin(chosen), ignored), *draft.notes]
+    if not draft.options.lock:  # which has recorded the indexes that its packages came from
+        notes += _unused_indexes(project, draft.named_indexes)
     if draft.relax and (lock := draft.options.lock):
         notes.append(f"warning: --relax also accepts compiled wheels whose hashes are not in {lock.name}")
     return [*dict.fromkeys(map(one_line, notes)), *_cuda_notice(draft.lines)]
+
+
+def _unused_indexes(project: _Project, reported: Collection[str | Path]) -> Iterator[str]:
+    """Warnings of the indexes in the settings of tools. An exported list does not repeat them."""
+    for file in project.settings():
+        with suppress(InvalidArgument, OSError), reading(file):  # no package is read from it
+            for url in package_lists.indexes_in(file):
+                if not is_pypi(url) and url not in reported:
+                    yield one_line(
+                        f"warning: {file} names the index {shown(url)}, but workers use their own pip's indexes: if "
+                        f"packages must come from it, run `pip config set global.extra-index-url "
+                        f"{'URL' if private(url) else shown(url)}` on each"
+                    )
 
 
 @dataclass(slots=True)
@@ -357,11 +380,31 @@ def _lists(root: Path, entry: str, files: Iterable[str]) -> list[Path]:
         named_locks = _production_first(sorted(one.name for one in folder.glob("pylock.*.toml")))
         usual += [folder / name for name in (REQUIREMENTS, *LOCKS, *named_locks, *_UNLOCKED)]
     others = _production_first(filter(_OTHER_LIST.fullmatch, files))
-    return list(filter(Path.is_file, dict.fromkeys([*usual, *(root / name for name in others)])))
+    found = list(filter(Path.is_file, [*usual, *(root / name for name in others)]))
+    return list(dict.fromkeys(_lock_above(one, found, (root / entry).parent) or one for one in found))
+
+
+def _lock_above(file: Path, lists: Sequence[Path], app: Path) -> Path | None:
+    """The lock in a higher folder that installs this file's package, as in a workspace."""
+    if file.name not in PROJECT_FILES:
+        return None
+    for lock in lists:
+        if lock.parent in file.parent.parents and _is_lock(lock) and not _is_development_lock(lock):
+            with suppress(InvalidArgument, OSError), reading(lock):  # reported if the lock is used
+                listed = open_list(lock, app).packages(Selection())
+                if any(
+                    isinstance(one.source, Path) and one.source.resolve() == file.parent.resolve() for one in listed
+                ):
+                    return lock
+    return None
 
 
 def _production_first(names: Iterable[str]) -> list[str]:
     return sorted(names, key=lambda name: not re.search("prod|api|serv", name))
+
+
+def _is_lock(file: Path) -> bool:
+    return file.name in LOCKS or file.name.startswith("pylock.")
 
 
 def _is_development_lock(file: Path) -> bool:
@@ -392,8 +435,7 @@ def _names_packages(file: Path, app: Path) -> bool:
 
 
 def _is_ignored(file: Path, used: Path, app: Path) -> bool:
-    is_lock = used.name in LOCKS or used.name.startswith("pylock.")
-    is_locked = is_lock and file in (used.with_name("pyproject.toml"), used.with_suffix(""))
+    is_locked = _is_lock(used) and file in (used.with_name("pyproject.toml"), used.with_suffix(""))
     return file.resolve() != used.resolve() and not is_locked and _names_packages(file, app)
 
 

@@ -54,7 +54,7 @@ class StoredList:
     included: set[tuple[Path, str]] = field(default_factory=set)
     installed: list[Path] = field(default_factory=list)
     """The project's folders that the list installs."""
-    _indexes: set[str | Path] = field(default_factory=set)
+    named_indexes: set[str | Path] = field(default_factory=set)
     _with_private_index: set[Path] = field(default_factory=set)
 
     def add(self, listed: Iterable[Listed], file: Path) -> None:
@@ -233,9 +233,9 @@ class StoredList:
         return name
 
     def _add_index(self, place: str | Path, file: Path) -> None:
-        if self.options.lock and place in self._indexes:  # a lock repeats it for each package
+        if self.options.lock and place in self.named_indexes:  # a lock repeats it for each package
             return
-        self._indexes.add(place)
+        self.named_indexes.add(place)
         if isinstance(place, Path) and self._is_allowed(place) and self._add_wheel_folder(place, file):
             return
         url = str(place)

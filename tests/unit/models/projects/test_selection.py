@@ -13,11 +13,13 @@ import pytest
 from idunno.base.errors import Incompatible, InvalidArgument
 from idunno.client.compat import with_installable_lock
 from idunno.models.kinds import FoundModel
+from idunno.models.kinds.files import files_in
 from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE
 from idunno.models.kinds.install_options import Lock, python_warnings, read_options
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
+from idunno.models.projects.packages import packages_of
 from idunno.models.requirements import FIT, read_mode
 from idunno.models.starts.pythons import unmet
 from tests.support.samples.package_lists import PRIVATE, PYPI, entries, packages, required, stored
@@ -148,6 +150,58 @@ def test_credentials_of_an_index_are_neither_sent_nor_printed(tmp_path, url):
     contents = [file.path.read_bytes() if file.path else file.content for file in found.files]
     assert "secret" not in f"{contents}{found.notes}".lower()
     assert "mirror.example" in str(found.notes)
+
+
+@pytest.mark.parametrize("is_discovered", [False, True])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("uv.toml", '[[index]]\nurl = "URL"'),
+        ("uv.toml", 'pip.extra-index-url = ["URL"]'),
+        ("pyproject.toml", 'tool.poetry.source = [{url = "URL", priority = "explicit"}]'),
+        ("Pipfile", 'source = [{url = "URL"}]'),
+        ("pip.conf", f"[global]\nindex-url = {PYPI}\nextra-index-url =\n  URL"),
+    ],
+)
+def test_an_index_in_the_settings_of_a_tool_is_reported_once(tmp_path, name, text, is_discovered):
+    for lines in ("a", f"-i {PRIVATE}\na"):
+        files = {"requirements.txt": lines, name: text.replace("URL", PRIVATE)}
+        notes = packages(tmp_path, files, is_discovered=is_discovered).notes
+        (warning,) = (note for note in notes if note.startswith("warning:"))
+        assert "packages.example" in warning
+        assert "token" not in warning
+
+
+def test_an_extra_may_be_listed_in_a_file(tmp_path):
+    project = 'project.name = "own"\ntool.setuptools.dynamic.optional-dependencies.Fast.file = ["fast.in"]'
+    files = {"pyproject.toml": project, "fast.in": "b==1"}
+    assert required(packages(tmp_path, files, extras=("fast",))) == ["b==1"]
+    assert required(packages(tmp_path, files | {"requirements.txt": "-e .[fast]"})) == ["b==1"]
+
+
+@pytest.mark.parametrize(
+    ("name", "lock"),
+    [
+        (
+            "uv.lock",
+            entries("package", api='source.editable = "api"\ndependencies = [{name = "a"}]')
+            + entries("package", a=f'source.registry = "{PYPI}"'),
+        ),
+        (
+            "poetry.lock",
+            entries("package", 'groups = ["main"]', a="", api='source = {type = "directory", url = "api"}'),
+        ),
+        ("pylock.toml", entries("packages", a=f'index = "{PYPI}"', api='directory.path = "api"')),
+    ],
+)
+def test_the_lock_of_a_workspace_counts_for_its_members_only(tmp_path, name, lock):
+    (tmp_path / name).write_text(lock)
+    for folder, expected in (("api", "a==1"), ("other", "a")):
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "app.py").touch()
+        (tmp_path / folder / "pyproject.toml").write_text(f'project = {{name = "{folder}", dependencies = ["a"]}}')
+        found = packages_of(tmp_path, f"{folder}/app.py", files_in(tmp_path), ProjectOptions(), is_discovered=True)
+        assert required(found) == [expected]
 
 
 def test_listed_cuda_libraries_are_told_before_the_upload(tmp_path):
