@@ -11,6 +11,7 @@ from idunno.inputs.common.fields import fields_of, is_record, with_field_names
 from idunno.inputs.common.rows import Chunk
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.columns import listed
+from idunno.models.openai import GENERATING
 from idunno.models.options import Options
 from idunno.models.results import OUTPUT
 from idunno.models.signature import Signature
@@ -21,6 +22,8 @@ SHOWN_CHARACTERS: Final = 80
 
 def unfilled_fields(signature: Signature, chosen: Options, read_head: Callable[[], Chunk]) -> str:
     """A note on the fields that the first rows lack, or may lack; "" if there are none."""
+    if not set(GENERATING).isdisjoint(signature.endpoints):
+        return ""  # a chat model takes a prompt or messages, and has no default for either
     if not (fields := fields_of(signature)):
         if signature.route and chosen.keep and not chosen.keep_all:
             return (

@@ -501,6 +501,8 @@ def test_a_field_that_rows_do_not_take_gets_a_note(tiny):
     assert tiny.note.startswith("ignored the field guided_choice, top_k:")
     tiny([{"regex": "hi", "seed": 1}], params=GREEDY)
     assert not tiny.note
+    tiny("prompt,max_tokens\nhi,3\n", "csv", params=GREEDY)  # it needs no `messages` too
+    assert not tiny.note
 
 
 def test_a_bad_row_fails_alone(tiny):
