@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, Final, TypeAlias
 
-from idunno.runtimes.web.after_import import patch_modules
+from idunno.sandbox.child.after_import import after_import
 
 Scope: TypeAlias = dict[str, Any]
 PREFIX: Final = "idunno.prefix"
@@ -23,7 +23,7 @@ _WRAPPERS_MAX: Final = 50
 @cache
 def install() -> None:
     """Call it before the app is imported."""
-    patch_modules(
+    after_import(
         {
             "starlette._utils": _starlette_routes,
             "starlette.routing": _starlette_mounts,

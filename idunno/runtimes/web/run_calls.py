@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, Final
 
-from idunno.runtimes.web.after_import import Patches
 from idunno.runtimes.web.serving import Serving
+from idunno.sandbox.child.after_import import Patches
 
 _WAITRESS_THREADS: Final = 4
 _BOTTLE_THREADS: Final = {"waitress": _WAITRESS_THREADS, "paste": 10, "cheroot": 10, "cherrypy": 10}

@@ -13,11 +13,11 @@ from idunno.models import model_toml
 from idunno.models.kinds.launch import Launch, Start
 from idunno.runner.web import main_thread
 from idunno.runtimes.web import importing, prefixes
-from idunno.runtimes.web.after_import import Patches, patch_modules
 from idunno.runtimes.web.compat import start_stored
 from idunno.runtimes.web.host import Host
 from idunno.runtimes.web.run_calls import RunCalls
 from idunno.runtimes.web.serving import Serving, new_loop
+from idunno.sandbox.child.after_import import Patches, after_import
 
 THREAD_CHECK_S: Final = 0.05
 _HOW_TO_START: Final = (
@@ -37,7 +37,7 @@ def start_app(folder: Path, launch: Launch) -> Host:
         return start_stored(folder, launch)
     serving = Serving(folder, model_toml.of_folder(folder).threads)
     prefixes.install()
-    patch_modules(_NO_GREEN_THREADS)
+    after_import(_NO_GREEN_THREADS)
     work = _run_script if launch.start.script else _import
     main_thread.start(partial(serving.run, partial(work, folder, launch, launch.start, serving)))
     return serving.started.result()
@@ -58,7 +58,7 @@ def _run_script(folder: Path, launch: Launch, start: Start, serving: Serving) ->
 
     importing.prepare(folder, launch)
     run_calls = RunCalls(serving, choose)
-    patch_modules(run_calls.patches())
+    after_import(run_calls.patches())
     if start.has_other_server:
         run_calls.take_at_socket()
     try:

@@ -81,7 +81,7 @@ def keep_own_defaults(folder: str) -> None:
             pandas.options.io.excel.xlsx.reader = pandas.options.io.excel.xlsm.reader = "openpyxl"
 
     if has("pandas"):
-        after_import("pandas", adjust)
+        after_import({"pandas": adjust})
 
 
 def use_gpu_packages(path: Sequence[str]) -> None:

@@ -29,12 +29,16 @@ def watch_refusals(folder: str, secrets: Iterable[str]) -> None:
         return
     reporter = Reporter(restrictions.applied, folder, secrets)
     sys.addaudithook(audit_hook(reporter))
-    after_import("shutil", partial(_watch_which, reporter))
-    # These make their attempts in C, without an audit event.
-    after_import("uvloop", partial(_watch_uvloop, reporter))
-    after_import("psycopg2", partial(_watch_psycopg2, reporter))
-    after_import("psycopg.conninfo", partial(_watch_psycopg, reporter))
-    after_import("multiprocessing.util", lambda module: _wrap(module, "spawnv_passfds", lambda *_: reporter.on_fork()))
+    after_import(
+        {
+            "shutil": partial(_watch_which, reporter),
+            # These make their attempts in C, without an audit event.
+            "uvloop": partial(_watch_uvloop, reporter),
+            "psycopg2": partial(_watch_psycopg2, reporter),
+            "psycopg.conninfo": partial(_watch_psycopg, reporter),
+            "multiprocessing.util": lambda module: _wrap(module, "spawnv_passfds", lambda *_: reporter.on_fork()),
+        }
+    )
 
 
 def audit_hook(reporter: Reporter) -> Callable[[str, tuple[Any, ...]], None]:
