@@ -63,10 +63,14 @@ def uv_lock(file: Path, app: Path) -> PackageList:
         ]
         for conflict in content.get("conflicts", ())
     ]
-    recorded = [name for at in roots for name in packages[at].get("default-groups", ())]  # by recent releases
+    manifest = content.get("manifest", {})
+    loose_groups = manifest.get("dependency-groups", {})  # of a pyproject.toml without [project]
+    groups = {name for at in roots for name in _uv_names(packages[at], "dev-dependencies", "requires-dev")}
+    owners = [manifest, *(packages[at] for at in roots)]
+    recorded = [name for one in owners for name in one.get("default-groups", ())]  # by recent releases
     return PackageList(
-        partial(_uv_packages, packages, roots, file),
-        sorted({name for at in roots for name in _uv_names(packages[at], "dev-dependencies", "requires-dev")}),
+        partial(_uv_packages, packages, roots, loose_groups, file),
+        sorted(groups.union(loose_groups)),
         sorted({name for at in roots for name in _uv_names(packages[at], "optional-dependencies", "provides-extras")}),
         project.default_groups if project else recorded,
         conflicts,
@@ -79,7 +83,9 @@ def _uv_names(package: Any, table: str, metadata: str) -> list[str]:
     return [*package.get(table, ()), *package.get("metadata", {}).get(metadata, ())]
 
 
-def _uv_packages(packages: Sequence[Any], roots: Sequence[int], file: Path, selection: Selection) -> Iterator[Listed]:
+def _uv_packages(
+    packages: Sequence[Any], roots: Sequence[int], loose_groups: Mapping[str, Any], file: Path, selection: Selection
+) -> Iterator[Listed]:
     positions: dict[str, list[int]] = {}
     for at, one in enumerate(packages):
         positions.setdefault(one["name"], []).append(at)
@@ -94,9 +100,16 @@ def _uv_packages(packages: Sequence[Any], roots: Sequence[int], file: Path, sele
         optional = packages[at].get("optional-dependencies", {})
         return map(edge, optional.get(extra, ()) if extra else packages[at].get("dependencies", ()))
 
+    def loose_edges(needed: Any) -> Iterator[Edge]:
+        """Such a group names no release. Of several, each says where it applies."""
+        for at in positions.get(needed["name"], ()):
+            fork = " or ".join(f"({marker})" for marker in packages[at].get("resolution-markers", ()))
+            yield at, needed.get("extras", ()), [needed.get("marker", ""), active.decide(fork)]
+
     first: list[Edge] = [(at, selection.extras, ()) for at in roots]
-    for at in roots:
-        for group in selection.groups:
+    for group in selection.groups:
+        first += (one for needed in loose_groups.get(group, ()) for one in loose_edges(needed))
+        for at in roots:
             first += map(edge, packages[at].get("dev-dependencies", {}).get(group, ()))
     for at, markers in _reached(first, edges):
         one = packages[at]

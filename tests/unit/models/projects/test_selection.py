@@ -77,6 +77,15 @@ def test_an_import_gets_the_version_of_an_unselected_group(tmp_path, files):
     assert required(found) == ["a==1", "fast==1", "joblib==1", "tqdm", "web==1"]
 
 
+def test_a_uv_lock_may_have_groups_without_a_project(tmp_path):
+    lock, source = 'manifest.dependency-groups.serve = [{name = "a", extras = ["x"]}]\n', f'source.registry = "{PYPI}"'
+    lock += entries("package", source, b="", a="resolution-markers = [\"os_name == 'nt'\"]")
+    newer = 'resolution-markers = ["os_name != \'nt\'"]\noptional-dependencies.x = [{name = "b"}]'
+    lock += entries("package", source, a=newer).replace('"1"', '"2"')
+    files = {"uv.lock": lock, "pyproject.toml": 'dependency-groups.serve = ["a[x]"]\ntool.uv.default-groups = "all"'}
+    assert required(packages(tmp_path, files)) == ["a==2", "b==1"]
+
+
 def test_a_category_of_pipenv_is_a_group_and_chooses_the_lock(tmp_path):
     lock = {"_meta": {}, "default": {"a": {"version": "==1"}}, "serve": {"b": {"version": "==2"}}}
     files = {"Pipfile.lock": json.dumps(lock), "requirements.txt": "a"}
