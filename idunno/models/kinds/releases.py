@@ -91,7 +91,7 @@ def mismatches(models: Mapping[str, Path]) -> Iterator[str]:
         installed = next((one.version for name in builds for one in distributions(name=name)), "")
         if installed and not _admits(release.specifier, installed):
             pins = [release.package + release.specifier, *(line.partition(" ;")[0] for line in release.beside)]
-            pin = f", or pin {' '.join(pins).replace(CONSTRAINT, '')} in requirements.txt if that can be installed"
+            pin = f", or pin {' '.join(pins).replace(CONSTRAINT, '')} in its requirements.txt or lock, if that can be installed"
             yield (
                 f"{some_of(names)} {'were' if names[1:] else 'was'} saved with {release.package} {release.version}, but "
                 f"{installed} is installed: train it with {installed}{pin if release.builds else ''}"

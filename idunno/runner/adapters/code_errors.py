@@ -11,6 +11,7 @@ import os
 import re
 import socket
 import subprocess
+import sys
 import traceback
 from collections.abc import Callable
 from pathlib import Path
@@ -26,7 +27,7 @@ from idunno.runner.interface.network_errors import network_hint
 from idunno.sandbox.child.confine import hint_for
 
 HINTS: Final[dict[type, str]] = {
-    ModuleNotFoundError: "name its package in requirements.txt in the model's folder, and deploy the folder",
+    ModuleNotFoundError: "name its package in requirements.txt or the project's lock, and deploy the model's folder",
     FileNotFoundError: "a model sees only its own files; put it into the model's folder, and deploy the folder",
 }
 _NATIVE_DETAILS: Final = re.compile(r"^\[\d\d:\d\d:\d\d\] \S+:\d+: |\nStack trace:\n.*", re.DOTALL)
@@ -48,6 +49,8 @@ _PARSED_TYPES: Final = (dict, list, str, bytes, int, float)
 
 def reason(error: BaseException, folder: Path) -> str:
     """An exception in a model's code, as a message for its deployer."""
+    while isinstance(error, BaseExceptionGroup):  # as from a task group; the log has the others
+        error = error.exceptions[0]
     if isinstance(error, MemoryError):
         return "out of memory"
     if isinstance(error, InvalidOutput):
@@ -60,10 +63,21 @@ def reason(error: BaseException, folder: Path) -> str:
     usual = sandbox_hint(error) if is_sandbox_refusal(error) else HINTS.get(type(error))
     if isinstance(error, ModuleNotFoundError) and not isinstance(cause := _first_cause(error), ModuleNotFoundError):
         usual = f"its import has failed with {type(cause).__name__}: {cause}"  # transformers reports any failure so
+    elif isinstance(error, ModuleNotFoundError) and (package := _package_that_lacks(error.name or "", folder)):
+        usual = f"{package} is installed, but lacks that module: list the release that the code or model was made with"
     hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, network_hint(error), hint_for(error)])]
     if ".dt accessor" in text:
         hints.append('CSV and JSON have no dates: name such columns in model.toml, as in dates = ["signup"]')
     return f"{text}{locations[-1] if locations else ''}{''.join(f': {masked(hint)}' for hint in hints)}"
+
+
+def _package_that_lacks(module: str, folder: Path) -> str:
+    """The imported library above a missing module, with its release; "" if there is none."""
+    top, dot, _ = module.partition(".")
+    package = vars(sys.modules[top]) if dot and top in sys.modules else {}
+    if "__version__" not in package or Path(package.get("__file__") or "").is_relative_to(folder):
+        return ""
+    return f"{top} {package['__version__']}"
 
 
 def _first_cause(error: BaseException) -> BaseException:

@@ -17,6 +17,8 @@ from tests.support.python_models import HEAD, serve, write  # noqa: F401
         ("np.ndarray", "return batch @ np.ones(4)", "shape = [3]", "mismatch"),
         ("np.ndarray", "raise ValueError('not yet')", "", "not yet"),
         ("list[dict]", "import no_such_module", "", "name its package in requirements.txt"),
+        ("list[dict]", "import numpy._later", "", r"numpy [\d.]+ is installed"),
+        ("np.ndarray", "raise ExceptionGroup('tasks', [ValueError('no weights')])", "", "ValueError: no weights"),
         ("list[dict]", "raise ModuleNotFoundError('x') from RuntimeError('no nms')", "", "with RuntimeError: no nms"),
         ("list[dict]", "return [row.gett('age') for row in batch]", "", "no attribute 'gett'"),
         ("list[bytes]", "return [open('weights').read() for _ in [1]]", "", "FileNotFoundError"),
