@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -21,11 +22,10 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import START_SINCE, launch_in
+from idunno.models.kinds.launch import START_SINCE, Start, launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.options import ProjectOptions, as_names
 from idunno.models.signature import Signature, takes_raw
-from idunno.models.starts.pythons import DECLARES
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
 
@@ -140,7 +140,8 @@ async def last_warnings(client: Base, found: FoundModel, signature: Signature | 
         return [*own, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
     except IdunnoError:  # the model is deployed all the same
         return own
-    of_the_worker = [line for line in signature.differences if DECLARES in line]
+    start = (await asyncio.to_thread(found.launch)).start or Start()
+    of_the_worker = [line for line in signature.differences if line not in start.differences]
     return [*of_the_worker, *found.warnings]
 
 

@@ -10,8 +10,7 @@ from idunno.client.connection.base import Base
 from idunno.models.hosted.replication import FREE, INHERITED, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.launch import Launch, launch_in
+from idunno.models.kinds.launch import Launch
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 
 HOW_TO_REPLICATE: Final = "if it keeps no state in memory or files, deploy it with `--workers N` for replicas"
@@ -75,9 +74,7 @@ def choice_for(found: FoundModel, counts: WorkerCounts, *, was_replicated: bool 
     """The choice for a model of any kind. Raises InvalidArgument, OSError."""
     if found.runtime != WEB:
         return Choice(FREE, counts)
-    entry = next(file for file in found.files if file.name == ENTRY)
-    launch = launch_in(entry.path.read_bytes() if entry.path else entry.content)
-    return choose(launch, found.settings().processes, counts, was_replicated=was_replicated)
+    return choose(found.launch(), found.settings().processes, counts, was_replicated=was_replicated)
 
 
 def counts_of(stored: StoredModel) -> WorkerCounts:

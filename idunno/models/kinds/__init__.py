@@ -24,6 +24,7 @@ from idunno.models.columns import listed
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, toml_files
 from idunno.models.kinds.folders import ENTRY, repository_at, whole, with_own_files
 from idunno.models.kinds.interface import Kind, ModelFile
+from idunno.models.kinds.launch import Launch, launch_in
 from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
 from idunno.models.kinds.unknown import NoSingleModel, incomplete, refusal, unsupported
@@ -75,6 +76,8 @@ class FoundModel:
     """The warnings about a declared Python that is not this machine's."""
     modules: Sequence[str] = ()
     """Those that an app runs, with its script and the ones that it names in strings."""
+    installed_lists: Mapping[str, str] = field(default_factory=dict)
+    """The package lists that an app's own build installs, each with the file that says so."""
     unused_env_file: Path | None = None
     app_commands: str = ""
     """The commands that would serve an app which this model ignores."""
@@ -88,6 +91,11 @@ class FoundModel:
         """Those of its model.toml. Raises InvalidArgument, OSError."""
         file = next((file for file in self.files if file.name == model_toml.NAME), None)
         return Parts() if file is None else model_toml.read(file.path.read_bytes() if file.path else file.content)
+
+    def launch(self) -> Launch:
+        """Raises InvalidArgument, OSError."""
+        file = next((file for file in self.files if file.name == ENTRY), None)
+        return Launch() if file is None else launch_in(file.path.read_bytes() if file.path else file.content)
 
     def origin(self) -> Origin:
         """Only for a model that `assemble` has made."""

@@ -12,6 +12,8 @@ from idunno.models.kinds.folders import ENTRY
 
 START_SINCE: Final = 9
 """The state machine version from which every worker obeys a Start."""
+GUNICORN: Final = "gunicorn"
+RUNSERVER: Final = "runserver"
 
 
 class Start(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -23,6 +25,7 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
     serves_named: bool = False  # `Launch.app` is served, whichever app the run call has
     has_other_server: bool = False  # its server is not supported, so the script runs until that opens a socket
     threads: int = 0  # for handlers; 0: the command sets no limit
+    server: str = ""  # GUNICORN or RUNSERVER, which an app can notice; "": another
     pythons: dict[str, str] = {}  # the version or range that each file declares
     differences: tuple[str, ...] = ()
 

@@ -143,13 +143,13 @@ def origins(recipe: Recipe, path: str) -> Iterator[str]:
         yield joined(context, posixpath.relpath(path, recipe.workdir))
 
 
-def _file(folder: Folder, recipe: Recipe, *paths: str) -> str:
+def file_of(folder: Folder, recipe: Recipe, *paths: str) -> str:
     """The project's name of the first of these files that exists, or ""."""
     return next((one for path in paths for one in origins(recipe, path) if one in folder.files), "")
 
 
 def _shell_script(folder: Folder, recipe: Recipe, path: str) -> tuple[str, str] | None:
-    name = _file(folder, recipe, path)
+    name = file_of(folder, recipe, path)
     text = folder.text(name) if name else ""
     return (name, text) if name.endswith(".sh") or re.match(r"#!.*sh\b", text) else None
 
@@ -163,7 +163,7 @@ def _configured(folder: Folder, recipe: Recipe, step: Step, server: Invocation, 
     path = (given.value("config") or GUNICORN_CONFIG).removeprefix("file:")
     if path.startswith("python:"):
         path = path.removeprefix("python:").replace(".", "/") + ".py"
-    config = _file(folder, recipe, joined(step.directory, path))
+    config = file_of(folder, recipe, joined(step.directory, path))
     if not config or not folder.tree(config).body:
         return replace(server, options=(*defaults, *given.options))
     others = (one for one in given.options if one.name != "config")
@@ -177,12 +177,12 @@ def _target(
     if server.program in (PYTHON, "runserver"):
         is_module = server.arguments[0] == "-m"
         path = joined(directory, server.arguments[1].replace(".", "/") if is_module else server.arguments[0])
-        file = _file(folder, recipe, f"{path}/__main__.py", f"{path}.py" if is_module else path)
+        file = file_of(folder, recipe, f"{path}/__main__.py", f"{path}.py" if is_module else path)
         return (file, "") if file.endswith(".py") else None
     search = joined(directory, server.value("app_dir", "pythonpath") or "")
     for target in filter(None, map(_TARGET.fullmatch, _named_targets(server, env))):
         path = joined(search, target[1] if "/" in target[1] else target[1].replace(".", "/"))
-        if file := _file(folder, recipe, f"{path}/__init__.py", f"{path}.py", f"src/{path}.py"):
+        if file := file_of(folder, recipe, f"{path}/__init__.py", f"{path}.py", f"src/{path}.py"):
             expression = target[2] or server.value("callable") or ""
             is_factory = expression and "(" not in expression and server.value("factory", "call") is not None
             return file, f"{expression}()" if is_factory else expression

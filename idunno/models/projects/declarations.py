@@ -6,10 +6,10 @@ import posixpath
 from collections.abc import Mapping, Sequence
 
 from idunno.models.projects.apps import App
-from idunno.models.projects.commands import Command, commands_of, origins, recipes_in
+from idunno.models.projects.commands import Command, commands_of, file_of, origins, recipes_in
 from idunno.models.projects.folder import Folder, joined, parents
 from idunno.models.projects.starting import Choice
-from idunno.models.starts import pythons
+from idunno.models.starts import programs, pythons
 from idunno.models.starts.recipes import Recipe
 from idunno.models.starts.shell import expanded
 
@@ -41,6 +41,15 @@ class Declarations:
                 if name not in found or found[name][1] != value:
                     found[name] = recipe.source, value
         return found | (self.choice.command.exported if self.choice.command else {})
+
+    def installed_lists(self) -> dict[str, str]:
+        """The project's package lists that a recipe installs, each with that recipe's file."""
+        found = {}
+        for recipe in self.recipes:
+            for path in (one for words in recipe.build_steps for one in programs.installed_lists(words)):
+                if name := file_of(self.folder, recipe, path):
+                    found[name] = recipe.source
+        return found
 
     def python_path(self) -> list[str]:
         """The project's folders in PYTHONPATH."""

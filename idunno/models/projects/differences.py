@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.text import one_line, some_of
 from idunno.models.hosted.variables import READ_AT_START
+from idunno.models.kinds import indexes
 from idunno.models.projects.declarations import Declarations
 from idunno.models.projects.folder import Folder, joined, parents
 from idunno.models.projects.known_packages import NAMES
@@ -31,6 +32,7 @@ _OF_THE_IMAGE: Final = re.compile(
     r"|(LANG|LC_\w+)=(C|en_US)\b.*"
 )
 """The variables that change no response, or that idunno has read as a part of the command."""
+_NAMES_INDEX: Final = re.compile(r"(PIP|UV)_\w*(INDEX|INDEX_URL|FIND_LINKS)|PIPENV_PYPI_MIRROR")
 _PLAIN_BASE: Final = re.compile(r"(.*/)?(python\d*|uv|uvicorn-gunicorn[\w-]*|custom)([:@].*)?|")
 _WEBSOCKET: Final = re.compile(
     r"(?m)^[^#\n]*?(@[\w.]*websocket\w*\(|@sock\w*\.route\(|WebSocketRoute\(|add_\w*websocket\w*\(|SocketIO\("
@@ -122,6 +124,10 @@ def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) 
         required.discard("PORT")
     workdirs = {recipe.workdir for recipe in declared.recipes}
     for name, (source, value) in declared.variables().items():
+        if _NAMES_INDEX.fullmatch(name):
+            for url in (one for one in value.split() if "://" in one and not indexes.is_pypi(one)):
+                yield _plain(f"{source}: the index {indexes.shown(url)} is not used: workers use their own pip's")
+            continue
         is_of_the_image = _OF_THE_IMAGE.fullmatch(f"{name}={value}") or (value in workdirs and name not in code)
         if name in given.variables or (is_of_the_image and name not in required):
             continue

@@ -32,11 +32,14 @@ from idunno.models.projects.declarations import declared_pythons
 from idunno.models.projects.drafts import draft_advice
 from idunno.models.projects.folder import HIDDEN, Folder, parents
 from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.packages import LISTS, cannot_install, packages_of
+from idunno.models.projects.packages import LISTS, Packages, cannot_install, packages_of
+from idunno.models.projects.selection import DEVELOPMENT
 from idunno.models.projects.web_app import web_version
 from idunno.models.starts import pythons
 
 _ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
+_READS_ENV_FILE: Final = re.compile(r"DOTENV|ENV_FILE|BASESETTINGS")
+_TEMPLATES: Final = (".example", ".sample", ".template", ".dist")
 
 
 def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -235,6 +238,8 @@ def _finished(
         private |= dict.fromkeys(packages.withheld, sending.CREDENTIALS)
         more = (one for one in packages.path if one != launch.directory)
         launch = msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *more])))
+        if folder is not None and options.requirements is None:
+            found, launch = _with_differences(found, launch, _uninstalled(folder, found, packages))
     launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
     named, version = {file.name: file for file in files}, found.machine_version
     chosen = [name for name in named if is_discovered or (folder is not None and name in folder.files)]
@@ -251,7 +256,25 @@ def _finished(
             f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`",
         ]
     found = replace(found, files=list(named.values()), notes=notes, machine_version=version, left_out=left_out)
-    return found if secret or not any(name.endswith(".py") for name in named) else _with_env_warning(root, found)
+    if secret or not any(name.endswith(".py") for name in named):
+        return found
+    return _with_env_warning(root, found, folder)
+
+
+def _uninstalled(folder: Folder, found: FoundModel, packages: Packages) -> list[str]:
+    """The differences of an app whose own build installs another list of packages."""
+    return [
+        f"{source}: it installs {name}, which idunno does not: name it with `--requirements`"
+        for name, source in found.installed_lists.items()
+        if folder.files[name].resolve() not in packages.sources and not DEVELOPMENT.search(name)
+    ]
+
+
+def _with_differences(found: FoundModel, launch: Launch, lines: Sequence[str]) -> tuple[FoundModel, Launch]:
+    if launch.start is None or not lines:
+        return found, launch
+    start = msgspec.structs.replace(launch.start, differences=(*launch.start.differences, *lines))
+    return replace(found, warnings=[*found.warnings, *lines]), msgspec.structs.replace(launch, start=start)
 
 
 def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[str]:
@@ -260,8 +283,9 @@ def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[st
     return pythons.unmet(declared_pythons(folder, entry)) if folder else []
 
 
-def _with_env_warning(root: Path, found: FoundModel) -> FoundModel:
-    unused = [root / name for name, why in found.left_out.items() if why != IGNORE and _ENV_FILE.search(name)]
+def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None) -> FoundModel:
+    names = [name for name, why in found.left_out.items() if why != IGNORE and _ENV_FILE.search(name)]
+    unused = [root / name for name in names if folder is None or _may_read(folder, found.modules, name)]
     unused += [one] if root.suffix == ".py" and (one := root.with_name(".env")).is_file() else []
     if not unused:
         return found
@@ -269,3 +293,16 @@ def _with_env_warning(root: Path, found: FoundModel) -> FoundModel:
     file = shlex.quote(str(path))
     warning = f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
     return replace(found, warnings=[warning, *found.warnings], unused_env_file=path)
+
+
+def _may_read(folder: Folder, modules: Sequence[str], env_file: str) -> bool:
+    """Whether an app may need a file's variables. A library may read any of them, so the code must
+    name one only if the file is a template, or lies beside another program."""
+    if not modules or not folder.is_readable(env_file):
+        return True
+    is_above_code = any(parents(env_file)[0] in parents(name) for name in modules)
+    if is_above_code and not env_file.endswith(_TEMPLATES):
+        return True
+    code = "".join(map(folder.text, modules)).upper()  # pydantic's settings ignore case
+    names = re.findall(r"(?m)^\s*(?:export )?(\w+)\s*=", folder.text(env_file))
+    return bool(_READS_ENV_FILE.search(code)) or any(re.search(rf"\b{name.upper()}\b", code) for name in names)

@@ -39,6 +39,7 @@ from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, REL
 
 LOCKS: Final = ("uv.lock", "pylock.toml", "poetry.lock", "Pipfile.lock", "requirements.lock")
 _UNLOCKED: Final = ("pyproject.toml", "Pipfile", "environment.yml", "environment.yaml", "setup.py", "setup.cfg")
+_UNREAD_LOCKS: Final = ("pdm.lock", "pixi.lock", "conda-lock.yml")
 LISTS: Final = (REQUIREMENTS, *LOCKS, *_UNLOCKED)
 """In a folder, the first that names a package counts."""
 _OTHER_LIST: Final = re.compile(r"(?i)(?!.*(dev|test|docs?\b|lint|train)).*requir\w*ments?.*\.txt")
@@ -58,6 +59,8 @@ class Packages:
     """A worker of 0.4 would ignore FIT and RELAX, and store other releases for good."""
     withheld: Sequence[str] = ()
     """The lists that are not sent, because they have credentials."""
+    sources: Collection[Path] = ()
+    """The real paths of the lists that it is written from."""
 
 
 def packages_of(
@@ -89,6 +92,7 @@ def packages_of(
         _notes(draft, project, chosen),
         draft.options.machine_version,
         withheld,
+        {(chosen or project.own_list).resolve(), *(file for file, _ in draft.included)},
     )
 
 
@@ -251,6 +255,9 @@ def _notes(draft: StoredList, project: _Project, chosen: Path | None) -> list[st
     notes = [_choice(project.origin(chosen), ignored), *draft.notes]
     if not draft.options.lock:  # which has recorded the indexes that its packages came from
         notes += _unused_indexes(project, draft.named_indexes)
+    if chosen and chosen.name in _UNLOCKED:
+        for unread in filter(Path.is_file, map(chosen.with_name, _UNREAD_LOCKS)):
+            notes.append(f"warning: {unread} is not read: for its versions, export it to {REQUIREMENTS} or pylock.toml")
     if draft.relax and (lock := draft.options.lock):
         notes.append(f"warning: --relax also accepts compiled wheels whose hashes are not in {lock.name}")
     return [*dict.fromkeys(map(one_line, notes)), *_cuda_notice(draft.lines)]

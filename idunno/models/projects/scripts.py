@@ -17,6 +17,7 @@ _DOTTED: Final = re.compile(r"([A-Za-z_][\w.-]{0,200})(:[\w.]+)?")
 _HAS_RUN: Final = re.compile(r"(?m)^\s*(from|import) .*\b(\w*flask\w*|bottle|quart|connexion)\b")
 _ANY_SERVER: Final = re.compile(
     r"(?i)app\w*\.run\b|\b(run\w*|serve|\w*server)\(.{0,80}\b(app|host|port)|\b(serve_forever|listen)\(|\b(uvi|guni)corn\b\S"
+    r"|\b(system|popen|run|call|exec\w*)\(.{0,20}\bgunicorn\b"
 )
 _WITHOUT_EFFECT: Final = re.compile(r"""(?i)['"]|print\(|log\w*\.|main\(\)|[\w.]*(port|host|debug)\w* =""")
 _MAKES_APP: Final = re.compile(r"(?i)flask|bottle|quart|app(lication)?$|socketio")
@@ -99,7 +100,7 @@ def prepares_a_server(folder: Folder, script: str, *, is_imported: bool) -> bool
     lines = [ast.unparse(one) for one in nodes if isinstance(one, ast.Expr | ast.Assign | ast.AugAssign)]
     starts = [line for line in lines if _ANY_SERVER.search(line)]
     others = [line for line in lines if line not in starts and not _WITHOUT_EFFECT.match(line)]
-    return bool(starts) and (bool(others) or any("thread" in line for line in starts))
+    return bool(starts) and (bool(others) or any("thread" in line or "gunicorn" in line for line in starts))
 
 
 def _entry_points(folder: Folder, script: str) -> Iterator[ast.stmt]:

@@ -19,7 +19,7 @@ from idunno.models.kinds import FoundModel, links_out
 from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import START_SINCE, Launch, Start
+from idunno.models.kinds.launch import GUNICORN, RUNSERVER, START_SINCE, Launch, Start
 from idunno.models.kinds.usage import used_files
 from idunno.models.projects import scripts, sending, starting
 from idunno.models.projects.apps import App, json_routes
@@ -80,7 +80,16 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     files = sorted(sent.values(), key=lambda file: (file.name != app.file, not _MODEL.fullmatch(file.name)))
     files += sending.placeholders(folder, sent, code)
     version = 0 if app.expression else START_SINCE  # an earlier worker could not even import it
-    found = FoundModel(WEB, files, notes, machine_version=version, left_out=left_out, warnings=lacks, modules=modules)
+    found = FoundModel(
+        WEB,
+        files,
+        notes,
+        machine_version=version,
+        left_out=left_out,
+        warnings=lacks,
+        modules=modules,
+        installed_lists=declared.installed_lists(),
+    )
     return found, launch
 
 
@@ -125,6 +134,7 @@ def _start(choice: Choice, launch: Launch) -> Start:
         serves_named=choice.serves_named,
         has_other_server=choice.has_other_server,
         threads=choice.server.threads,
+        server=choice.server.program if choice.server.program in (GUNICORN, RUNSERVER) else "",
     )
     if not choice.script:
         return start

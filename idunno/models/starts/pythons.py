@@ -7,7 +7,6 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-DECLARES: Final = "the project declares Python"
 _QUOTED: Final = r"""\s*=\s*["']([^"'\n]+)["']"""
 PATTERNS: Final = {
     ".python-version": r"^(?:c?python[-@]?)?(\d\.\d+)",
@@ -38,11 +37,13 @@ def of_image(image: str) -> str:
 def unmet(declared: Mapping[str, str]) -> list[str]:
     """One sentence for all declarations, given by their files, that exclude this interpreter."""
     own = platform.python_version()
-    others = {source: wanted for source, wanted in declared.items() if not allows(wanted, own)}
+    others = {source: wanted for source, wanted in sorted(declared.items()) if not allows(wanted, own)}
     if not others:
         return []
-    versions = " and ".join(dict.fromkeys(others.values()))
-    return [f"{', '.join(others)}: {DECLARES} {versions}, but idunno runs on Python {own}"]
+    exact = [wanted for wanted in others.values() if re.fullmatch(r"\d+\.[\d.]+", wanted)]
+    shown = [wanted for wanted in others.values() if wanted in exact or not any(allows(wanted, one) for one in exact)]
+    versions = " and ".join(dict.fromkeys(shown))
+    return [f"{', '.join(others)}: the project declares Python {versions}, but idunno runs on Python {own}"]
 
 
 def allows(wanted: str, version: str) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 import threading
 from functools import partial
 from pathlib import Path
@@ -10,11 +12,11 @@ from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models import model_toml
-from idunno.models.kinds.launch import Launch, Start
+from idunno.models.kinds.launch import GUNICORN, RUNSERVER, Launch, Start
 from idunno.runner.web import main_thread
 from idunno.runtimes.web import importing, prefixes
 from idunno.runtimes.web.compat import start_stored
-from idunno.runtimes.web.host import Host
+from idunno.runtimes.web.host import Host, is_asgi
 from idunno.runtimes.web.run_calls import RunCalls
 from idunno.runtimes.web.serving import Serving, new_loop
 from idunno.sandbox.child.after_import import Patches, after_import
@@ -46,8 +48,23 @@ def start_app(folder: Path, launch: Launch) -> Host:
 def _import(folder: Path, launch: Launch, start: Start, serving: Serving) -> None:
     loop = new_loop()
     importing.prepare(folder, launch)
-    module = importing.import_module(folder, launch)
-    serving.here(importing.app_in(module, launch), start.threads, loop)
+    if start.server == GUNICORN:
+        os.environ.setdefault("SERVER_SOFTWARE", GUNICORN)  # by this, apps tell it from `python app.py`
+    app = importing.app_in(importing.import_module(folder, launch), launch)
+    serving.here(_with_static_files(app) if start.server == RUNSERVER else app, start.threads, loop)
+
+
+def _with_static_files(app: Any) -> Any:
+    """A Django app as `manage.py runserver` serves it."""
+    if "django.conf" not in sys.modules:  # Flask-Script has that command too
+        return app
+    from django.apps import apps
+    from django.conf import settings
+    from django.contrib.staticfiles import handlers
+
+    if not (apps.is_installed("django.contrib.staticfiles") and settings.DEBUG):
+        return app
+    return handlers.ASGIStaticFilesHandler(app) if is_asgi(app) else handlers.StaticFilesHandler(app)
 
 
 def _run_script(folder: Path, launch: Launch, start: Start, serving: Serving) -> None:

@@ -160,6 +160,7 @@ DJANGO = {
     "risk/weights.csv": "4",
 }
 DJANGO_PATHS = ("/admin", "/keys", "/links?page=2")
+STATIC_FILES = "DEBUG, STATIC_URL = True, 'static/'\nINSTALLED_APPS += ['django.contrib.staticfiles']\n"
 GUNICORN = "gunicorn -b 127.0.0.1:$PORT app:app"
 UVICORN = "uvicorn app:app --port $PORT"
 RUN = "app.run(port=PORT)"
@@ -275,6 +276,14 @@ APPS = {
     "django-wsgi": App("gunicorn -b 127.0.0.1:$PORT shop.wsgi", DJANGO, paths=DJANGO_PATHS),
     "django-asgi": App("uvicorn shop.asgi:application --port $PORT", DJANGO, paths=DJANGO_PATHS),
     "django-runserver": App("python manage.py runserver --noreload $PORT", DJANGO, paths=DJANGO_PATHS),
+    "django-static-files": App(
+        "python manage.py runserver --noreload $PORT",
+        DJANGO | {"shop/settings.py": DJANGO["shop/settings.py"] + STATIC_FILES, "risk/static/a.css": "a {}"},
+        paths=(*DJANGO_PATHS, "/static/a.css"),
+    ),
+    "knows-its-server": script(
+        FLASK, WEIGHTS, f"if 'gunicorn' in os.environ.get('SERVER_SOFTWARE', ''): {LOAD}", command=GUNICORN
+    ),
     # What differs is named.
     "exported": script(
         FLASK, FROM_ENV, command=f"export WEIGHT=2\n{GUNICORN}", declared_in="start.sh", differs="WEIGHT=2"

@@ -1,14 +1,18 @@
 """How a project's declarations become a start, and which of them are named as differences."""
 
 import sys
+from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
+from idunno.client.serving.plans import last_warnings
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
+from idunno.models.signature import Signature
 from idunno.models.starts import pythons, recipes, servers
 from idunno.models.starts.steps import Shell
 from tests.unit.models.projects.finding import PREDICT, _in_a_project, contents, find, sent  # noqa: F401
@@ -126,6 +130,9 @@ def test_a_plain_project_has_no_warning(encoding):
         ({"Dockerfile": "RUN apt-get update && apt-get install -y \\\n ffmpeg" + CMD}, "ffmpeg"),
         ({"Dockerfile": "RUN pip install -r requirements.txt && python fit.py" + CMD}, "python fit.py"),
         ({"Dockerfile": "RUN pip install numpy==1.24" + CMD}, "numpy==1.24"),
+        ({"Dockerfile": "ENV PIP_EXTRA_INDEX_URL=https://a.example/b" + CMD}, "a.example"),
+        ({"Dockerfile": "RUN pip install --find-links=https://a.example ." + CMD}, "a.example"),
+        ({"Dockerfile": "RUN uv sync --index-url https://a.example" + CMD}, "a.example"),
         ({"Dockerfile": "RUN echo 2 > limit.txt" + CMD}, "limit.txt"),
         ({"Dockerfile": 'VOLUME ["/app/index"]' + CMD}, "/app/index"),
         ({"Dockerfile": "FROM pytorch/pytorch" + CMD}, "pytorch/pytorch"),
@@ -159,12 +166,52 @@ def test_a_plain_project_has_no_warning(encoding):
         ({"app.py": FASTAPI + "@app.websocket('/live')\ndef f(): ..."}, "/live"),
         ({"app.py": FASTAPI + MAIN + "uvicorn.run(app, port=1, lifespan='off')"}, "lifespan"),
         ({"app.py": FLASK + MAIN + "bjoern.run(app)"}, "__main__"),
+        ({"app.py": FLASK + "if __name__ == '__main__': os.system('gunicorn app:app')"}, "__main__"),
     ],
 )
 def test_a_difference_is_one_line_with_its_file_and_value(files, value):
     (line,) = find({"app.py": SCRIPT, **files}).warnings
     assert line.startswith(list(files)[-1])
     assert value in line
+
+
+@pytest.mark.parametrize(
+    ("install", "other"),
+    [("pip install --no-cache-dir -r api.txt", "api.txt"), ("pipenv install --system --deploy", "Pipfile.lock")],
+)
+def test_a_list_that_only_the_projects_build_installs_is_a_difference(install, other):
+    files = {"requirements.txt": "flask", "api.txt": "flask==3.0.0"}
+    files["Pipfile.lock"] = '{"_meta": {}, "default": {"flask": {"version": "==3.0.0"}}}'
+    files["Dockerfile"] = f"WORKDIR /app\nCOPY . .\nRUN {install}{CMD}"
+    (line,) = launch(files).start.differences
+    assert other in line
+    assert find({}).warnings == [line]
+    assert launch({}, requirements=Path(other)).start.differences == ()
+
+
+def test_a_list_that_is_included_or_for_development_is_no_difference():
+    files = {"requirements.txt": "-r base.txt", "base.txt": "flask", "requirements-dev.txt": "pytest"}
+    files["Dockerfile"] = "RUN pip install -r base.txt -r requirements-dev.txt -r requirements.txt" + CMD
+    assert launch(files).start.differences == ()
+
+
+def test_a_lock_that_is_not_read_is_named():
+    found = find({"app.py": SCRIPT, "pyproject.toml": "[project]\ndependencies = ['flask']", "pdm.lock": ""})
+    assert ["pdm.lock" in note for note in found.notes if note.startswith("warning:")] == [True]
+
+
+@pytest.mark.parametrize(
+    ("file", "code", "has_warning"),
+    [
+        (".env", "", True),
+        (".env.example", "", False),
+        (".env.example", "os.getenv('LIMIT')", True),
+        (".env.example", "import dotenv", True),
+        ("frontend/.env", "", False),
+    ],
+)
+def test_a_file_of_variables_gets_a_warning_if_the_app_may_read_them(file, code, has_warning):
+    assert bool(find({"app.py": FLASK + code, file: "LIMIT=2"}).warnings) == has_warning
 
 
 def test_what_the_deployer_has_given_is_no_difference():
@@ -178,6 +225,8 @@ def test_what_the_deployer_has_given_is_no_difference():
         "ENV API_KEY=sesame",
         "ENV DB=postgres://a:sesame@db/a",
         "ENV WORD=sesame",
+        "ENV PIP_INDEX_URL=https://a.example/sesame/simple",
+        "RUN pip install -f https://a.example/sesame .",
         "RUN W=sesame mysql -psesame && dvc remote modify password sesame",
         "RUN hf auth login --token sesame",
         "RUN curl -H 'Authorization: Bearer sesame' -u a:sesame https://a.example/m?sig=sesame",
@@ -212,6 +261,20 @@ def test_ranges_of_pythons_are_compared_by_minor_release():
     fitting = ["3", "3.11.2", "3.11.*", ">=3.9", "^3.9", "~=3.9", "~3.11", "<3.11.5", "3.8 || 3.11", "*"]
     others = ["3.1", "3.10", ">=3.12", "^3.12", "~=3.9.1", "~3.10", ">=3.8,<3.11", "!=3.11.*", "^2.7"]
     assert [one for one in fitting + others if pythons.allows(one, "3.11.7")] == fitting
+
+
+def test_the_warning_of_another_python_repeats_no_version_and_has_one_order():
+    declared = {"runtime.txt": "3.7", "pyproject.toml": "3.7.*"}
+    (line,) = pythons.unmet(declared)
+    assert line.count("3.7") == 1
+    assert pythons.unmet(dict(reversed(declared.items()))) == [line]
+
+
+@pytest.mark.real_time
+async def test_what_only_the_worker_finds_is_warned_of_beside_the_projects_differences():
+    found, of_the_lock = find({"app.py": SCRIPT, "Dockerfile": "ENV A=b" + CMD}), "uv.lock is for another platform"
+    signature = Signature("web", (), (), differences=(of_the_lock, *found.launch().start.differences))
+    assert await last_warnings(AsyncMock(), found, signature) == [of_the_lock, *found.warnings]
 
 
 def test_code_that_does_not_parse_names_both_pythons():
