@@ -103,9 +103,9 @@ def _only_output(column: str, cells: Sequence[Any], outputs: list[Output], named
         lambda one: names.resembles(column, one.name),
         lambda one: (names.class_of(one.name) is not None) == is_probability,
         lambda one: not is_probability and (names.unmarked(one.name) is not None or names.is_result(one.name)),
-        # Not the other way round: an output whose fractions are lost must remain a candidate.
-        lambda one: has_fractions(cells) or float not in map(type, one.values),
-        lambda one: _are_booleans(one.values) == _are_booleans(cells),
+        # Not the other way round: a model may lose its fractions, and a table may write True as 1.
+        lambda one: has_fractions(cells) or not has_fractions(one.values),
+        lambda one: not _are_booleans(cells) or _are_booleans(one.values),
     ]
     left = list({one.name: one for one in outputs}.values())
     for clue in clues:

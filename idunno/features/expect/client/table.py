@@ -168,12 +168,19 @@ def _table_of(reader: Reader, path: Path | None) -> ExpectedTable:
         path,
         [row for row, keep in zip(rows, is_filled, strict=True) if keep],
         isinstance(reader, Delimited | Sheet),
-        pa.concat_tables(typed).filter(is_filled) if has_types else None,
+        _without_views(pa.concat_tables(typed)).filter(is_filled) if has_types else None,
         reader.note if all(is_filled) else f"{is_filled.count(False):,} empty rows were skipped",
     )
     if len(table.columns) < 2:
         raise InvalidArgument(f"it has only the column {table.columns[0]}: give the inputs beside the outputs")
     return table
+
+
+def _without_views(table: Any) -> Any:
+    """Polars writes view types, of which pyarrow cannot select rows."""
+    plain = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}
+    fields = [field.with_type(plain.get(field.type, field.type)) for field in table.schema]
+    return table.cast(pa.schema(fields, table.schema.metadata))
 
 
 def _read_from(reader: Reader, first: int, last: int) -> tuple[list[Any], Any]:

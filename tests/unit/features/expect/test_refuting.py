@@ -87,9 +87,9 @@ TWINS = {
         "0",
         "1",
     ),
-    "a class beside a fraction and a flag": (
+    "a class beside a fraction": (
         ROWS.assign(prediction=[0, 0, 1, 1], probability=RISK),
-        of_row("{'fraud': int(risk GAP 0.5), 'risk': risk, 'success': True}"),
+        of_row("{'fraud': int(risk GAP 0.5), 'risk': risk}"),
         ">",
         "<",
     ),
@@ -262,3 +262,14 @@ async def test_a_vectorizer_passes_with_another_spelling(serve, tmp_path, save):
 async def test_an_output_that_has_lost_its_fractions_is_not_passed_over(serve, table, result):
     with pytest.raises((InvalidArgument, ModelFailed)):
         await check(serve(of_row(result)), table)
+
+
+@pytest.mark.parametrize("output", ["{'churn': risk > 0.5, 'status': 200}", "{'churn': float(risk > 0.5), 'ok': True}"])
+async def test_whole_numbers_do_not_choose_between_a_class_and_a_status(serve, save, output):
+    with pytest.raises(InvalidArgument, match="unclear"):
+        await check(serve(of_row(output)), save(ROWS.assign(prediction=[0, 0, 1, 1])))
+
+
+async def test_a_table_may_have_arrows_view_types(serve):
+    table = pa.table({"text": pa.array(["a", "bc"], pa.string_view()), "n": [1, 2], "prediction": [2, 4]})
+    await check(serve(of_frame("batch.text.str.len() + batch.n")), table)
