@@ -46,9 +46,13 @@ class Declarations:
         """The project's package lists that a recipe installs, each with that recipe's file."""
         found = {}
         for recipe in self.recipes:
-            for path in (one for words in recipe.build_steps for one in programs.installed_lists(words)):
-                if name := file_of(self.folder, recipe, path):
-                    found[name] = recipe.source
+            directory = ""  # of the last `cd`, which may have been in an earlier RUN line
+            for words in recipe.build_steps:
+                if words[0] == "cd":
+                    directory = words[-1]
+                for path in programs.installed_lists(words):
+                    if name := file_of(self.folder, recipe, posixpath.join(directory, path), path):
+                        found[name] = recipe.source
         return found
 
     def python_path(self) -> list[str]:

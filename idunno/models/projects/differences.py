@@ -199,7 +199,13 @@ def _of_program(folder: Folder, source: str, words: Words, instruction: str = ""
     if packages := programs.system_packages(words):
         yield _not_installed(source, packages)
     elif not programs.is_housekeeping(words, NAMES):
-        yield _quoting(folder, source, [instruction + words[0], *words[1:]], "is not run")
+        arguments = map(_without_token, words[1:]) if programs.is_installer(words) else words[1:]
+        yield _quoting(folder, source, [instruction + words[0], *arguments], "is not run")
+
+
+def _without_token(word: str) -> str:
+    """Of a private index, only the host is shown."""
+    return re.sub(r"(?<![\w+])https?://\S+", lambda url: indexes.shown(url[0]), word)
 
 
 def _not_installed(source: str, packages: Sequence[str]) -> Difference:

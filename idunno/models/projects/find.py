@@ -38,7 +38,7 @@ from idunno.models.projects.web_app import web_version
 from idunno.models.starts import pythons
 
 _ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
-_READS_ENV_FILE: Final = re.compile(r"DOTENV|ENV_FILE|BASESETTINGS")
+_READS_ENV_FILE: Final = re.compile(r"""DOTENV|ENV_FILE|READ_ENV|BASESETTINGS|\.ENV[\w.]*["']""")
 _TEMPLATES: Final = (".example", ".sample", ".template", ".dist")
 
 
@@ -238,7 +238,7 @@ def _finished(
         private |= dict.fromkeys(packages.withheld, sending.CREDENTIALS)
         more = (one for one in packages.path if one != launch.directory)
         launch = msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *more])))
-        if folder is not None and options.requirements is None:
+        if folder is not None:
             found, launch = _with_differences(found, launch, _uninstalled(folder, found, packages))
     launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
     named, version = {file.name: file for file in files}, found.machine_version
@@ -264,7 +264,7 @@ def _finished(
 def _uninstalled(folder: Folder, found: FoundModel, packages: Packages) -> list[str]:
     """The differences of an app whose own build installs another list of packages."""
     return [
-        f"{source}: it installs {name}, which idunno does not: name it with `--requirements`"
+        f"{source}: it installs {name}, which idunno does not: name it with `--requirements`, or include it with `-r`"
         for name, source in found.installed_lists.items()
         if folder.files[name].resolve() not in packages.sources and not DEVELOPMENT.search(name)
     ]

@@ -37,6 +37,10 @@ def system_packages(words: Words) -> list[str]:
     return [word for word in found[1].split() if not word.startswith(("-", "."))] if found else []
 
 
+def is_installer(words: Words) -> bool:
+    return bool(_PIP_INSTALL.fullmatch(line := _line(words)) or _PACKAGE_MANAGER.match(line))
+
+
 def installed_lists(words: Words) -> list[str]:
     """The paths of the package lists that a program installs."""
     line = _line(words)

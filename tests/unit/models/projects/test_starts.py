@@ -195,6 +195,25 @@ def test_a_list_that_is_included_or_for_development_is_no_difference():
     assert launch(files).start.differences == ()
 
 
+def test_each_of_several_lists_that_a_build_installs_counts():
+    files = {"requirements.txt": "flask", "more.txt": "six"}
+    files["Dockerfile"] = "RUN pip install -r requirements.txt -r more.txt" + CMD
+    (line,) = launch(files, requirements=Path("more.txt")).start.differences
+    assert "requirements.txt" in line
+
+
+def test_a_build_installs_the_list_of_the_folder_that_it_has_entered():
+    files = {"api/app.py": SCRIPT, "api/requirements.txt": "flask", "requirements.txt": "jupyter"}
+    files["Dockerfile"] = "RUN cd api && pip install -r requirements.txt\nCMD gunicorn --chdir api app:app"
+    assert find(files).warnings == []
+
+
+def test_the_path_of_a_private_index_is_not_shown():
+    (line,) = find({"app.py": SCRIPT, "Dockerfile": "RUN uv sync --index https://a.example/sesame" + CMD}).warnings
+    assert "a.example" in line
+    assert "sesame" not in line
+
+
 def test_a_lock_that_is_not_read_is_named():
     found = find({"app.py": SCRIPT, "pyproject.toml": "[project]\ndependencies = ['flask']", "pdm.lock": ""})
     assert ["pdm.lock" in note for note in found.notes if note.startswith("warning:")] == [True]
@@ -208,6 +227,7 @@ def test_a_lock_that_is_not_read_is_named():
         (".env.example", "os.getenv('LIMIT')", True),
         (".env.example", "import dotenv", True),
         ("frontend/.env", "", False),
+        ("config/.env", "open('config/.env')", True),
     ],
 )
 def test_a_file_of_variables_gets_a_warning_if_the_app_may_read_them(file, code, has_warning):
