@@ -151,7 +151,8 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Differe
         yield from _of_program(folder, source, words, "RUN " if recipe.kind == "image" else "")
     for origin, target in recipe.copies if recipe.kind == "image" else ():
         if "://" in origin or _is_renamed(folder, recipe, origin, target):
-            yield _quoting(folder, source, ["ADD" if "://" in origin else "COPY", origin, target], "is not applied")
+            fate = "is not applied: put it into the project, where the app looks for it"
+            yield _quoting(folder, source, ["ADD" if "://" in origin else "COPY", origin, target], fate)
     for volume in recipe.volumes:
         yield _plain(f"{source}: the volume {volume} is not mounted, and what the app writes ends with its process")
     for file in () if given.has_env_file else recipe.env_files:
@@ -167,7 +168,11 @@ def _is_renamed(folder: Folder, recipe: Recipe, origin: str, target: str) -> boo
         return False
     own, place = joined(contexts[0], origin), joined(contexts[0], posixpath.relpath(target, recipe.workdir))
     if own in folder.folders:
-        return place in folder.folders - {own, contexts[0]} and own != contexts[0]
+        if contexts[0] in (own, place) or place == own:
+            return False
+        # A folder of code keeps its place relative to the app, wherever it is copied.
+        has_code = any(name.startswith(f"{own}/") and name.endswith(".py") for name in folder.files)
+        return place in folder.folders or (not has_code and posixpath.basename(place) != posixpath.basename(own))
     has_new_name = "." in posixpath.basename(target) and posixpath.basename(target) != posixpath.basename(own)
     return has_new_name or (place != own and place in folder.files)
 

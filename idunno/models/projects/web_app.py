@@ -55,7 +55,10 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     given = Given(variables, bool(options.env_file), settings.timeout_s, launch.directory)
     differing = differences(declared, modules, given)
     start = replace(
-        _start(choice, launch), pythons=declared.pythons(), differences=tuple(one.stored for one in differing)
+        _start(choice, launch),
+        server=_server(declared),
+        pythons=declared.pythons(),
+        differences=tuple(one.stored for one in differing),
     )
     launch = replace(launch, workers=choice.server.workers, start=start)
 
@@ -128,13 +131,20 @@ def _serving(app: App, choice: Choice, directory: str, threads: int) -> str:
     return ", ".join(parts)
 
 
+def _server(declared: Declarations) -> str:
+    """As in Start. Without a command, Django's own server is the usual one."""
+    if command := declared.choice.command:
+        return command.server.program if command.server.program in (GUNICORN, RUNSERVER) else ""
+    has_manage = any(joined(one, "manage.py") in declared.folder.files for one in parents(declared.app.file))
+    return RUNSERVER if has_manage else ""
+
+
 def _start(choice: Choice, launch: Launch) -> Start:
     start = Start(
         choice.script,
         serves_named=choice.serves_named,
         has_other_server=choice.has_other_server,
         threads=choice.server.threads,
-        server=choice.server.program if choice.server.program in (GUNICORN, RUNSERVER) else "",
     )
     if not choice.script:
         return start

@@ -279,6 +279,7 @@ APPS = {
     "django-static-files": App(
         "python manage.py runserver --noreload $PORT",
         DJANGO | {"shop/settings.py": DJANGO["shop/settings.py"] + STATIC_FILES, "risk/static/a.css": "a {}"},
+        declared_in="",
         paths=(*DJANGO_PATHS, "/static/a.css"),
     ),
     "knows-its-server": script(

@@ -108,6 +108,15 @@ def test_of_two_servers_the_one_with_fewer_threads_is_followed():
     assert (start.threads, len(start.differences)) == (1, 1)
 
 
+@pytest.mark.parametrize(
+    ("command", "server"),
+    [("python manage.py runserver", "runserver"), ("gunicorn shop.wsgi", "gunicorn"), ("uwsgi -w shop.wsgi", "")],
+)
+def test_a_start_has_the_server_that_its_app_can_notice(command, server):
+    files = {"manage.py": "import shop.wsgi", "shop/wsgi.py": "application = get_wsgi_application()"}
+    assert find(files | {"Procfile": f"web: {command}"}).launch().start.server == server
+
+
 def test_a_run_call_has_its_workers():
     assert launch({"app.py": FASTAPI + MAIN + "uvicorn.run('app:app', workers=1)"}).workers == 1
 
@@ -138,6 +147,7 @@ def test_a_plain_project_has_no_warning(encoding):
         ({"Dockerfile": "FROM pytorch/pytorch" + CMD}, "pytorch/pytorch"),
         ({"Dockerfile": "CMD make serve"}, "make serve"),
         ({"prod.json": "", "Dockerfile": "COPY prod.json config.json" + CMD}, "prod.json"),
+        ({"exported/weights": "", "Dockerfile": "COPY exported/ ./model" + CMD}, "exported"),
         ({"app.py": SCRIPT + "\nos.environ['HOST']", "Dockerfile.latest": "ENV HOST=a" + CMD}, "HOST=a"),
         ({"Procfile": "web: django-admin runserver"}, "runserver"),
         ({"Procfile": "web: flask run --debug"}, "--debug"),
