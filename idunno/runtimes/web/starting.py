@@ -62,7 +62,7 @@ def _with_static_files(app: Any) -> Any:
     from django.conf import settings
     from django.contrib.staticfiles import handlers
 
-    if not (apps.is_installed("django.contrib.staticfiles") and settings.DEBUG):
+    if not (apps.is_installed("django.contrib.staticfiles") and settings.DEBUG and settings.STATIC_URL):
         return app
     return handlers.ASGIStaticFilesHandler(app) if is_asgi(app) else handlers.StaticFilesHandler(app)
 

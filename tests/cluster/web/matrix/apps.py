@@ -282,6 +282,11 @@ APPS = {
         declared_in="",
         paths=(*DJANGO_PATHS, "/static/a.css"),
     ),
+    "django-no-static-url": App(
+        "gunicorn -b 127.0.0.1:$PORT shop.wsgi",
+        DJANGO | {"shop/settings.py": DJANGO["shop/settings.py"] + STATIC_FILES + "del STATIC_URL\n"},
+        declared_in="",
+    ),
     "knows-its-server": script(
         FLASK, WEIGHTS, f"if 'gunicorn' in os.environ.get('SERVER_SOFTWARE', ''): {LOAD}", command=GUNICORN
     ),
