@@ -6,6 +6,8 @@ node's Disk.
 
 from __future__ import annotations
 
+import builtins
+import hashlib
 import re
 from collections.abc import Sequence
 from typing import Final, Protocol
@@ -58,6 +60,11 @@ class Store(Protocol):
         version before or after it is read, and NotFound if it is gone; both name it."""
         ...
 
+    async def digests(self, folder: str, files: Sequence[Entry]) -> builtins.list[str]:
+        """The `digest_of` each file's bytes, by which it is known after a copy or a restore has
+        changed its version. Reads all of them, and raises as `fetch`."""
+        ...
+
     async def stage(self, folder: str, name: str, path: str) -> str:
         """Do as much of a write as readers cannot see. Returns a handle for `publish` or `discard`,
         until which the file at `path` stays."""
@@ -102,6 +109,12 @@ class External(Protocol):
 
 def staged_name(number: int) -> str:
     return f".idunno-{number:016x}.tmp"
+
+
+def digest_of(content: bytes | bytearray | memoryview | hashlib._Hash) -> str:
+    """The first 16 hex digits of the SHA-256 of bytes, or of a `hashlib.sha256` fed with them."""
+    hashed = hashlib.sha256(content) if isinstance(content, bytes | bytearray | memoryview) else content
+    return hashed.hexdigest()[:16]
 
 
 def check_read(folder: str, listed: Entry, present: Entry | None) -> None:

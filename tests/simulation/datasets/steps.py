@@ -67,6 +67,9 @@ class _SteppedStore:
     async def fetch(self, folder, copies, path):
         await self._call("fetch", copies[0].file.name, folder, copies, path)
 
+    async def digests(self, folder, files):
+        return await self._call("digests", files[0].name, folder, files) if files else []
+
     async def stage(self, folder, name, path):
         self._steps.on_staged(self._machine.disk.content(path))
         staged = await self._call("stage", name, folder, name, path)

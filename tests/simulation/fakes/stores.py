@@ -15,7 +15,7 @@ from itertools import count
 from idunno.base.disk import Disk
 from idunno.base.errors import NotFound
 from idunno.formats.members import is_listed
-from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, staged_name
+from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, digest_of, staged_name
 from idunno.jobs.urls import split
 
 
@@ -79,6 +79,12 @@ class SimExternal:
                 await file.write(copy.offset, [self._lake.contents[folder + copy.file.name][copy.start : copy.end]])
         finally:
             await file.close()
+
+    async def digests(self, folder: str, files: Sequence[Entry]) -> list[str]:
+        await self._travel()
+        for file in files:
+            check_read(folder, file, self._lake.entry(folder, file.name))
+        return [digest_of(self._lake.contents[folder + file.name]) for file in files]
 
     async def stage(self, folder: str, name: str, path: str) -> str:
         if _is_s3(folder):

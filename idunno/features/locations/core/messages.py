@@ -42,6 +42,10 @@ class Fetch(InFolder, frozen=True):
     path: str
 
 
+class Digests(InFolder, frozen=True):
+    files: Sequence[Entry]
+
+
 class Stage(InFolder, frozen=True):
     name: str
     path: str
@@ -62,7 +66,7 @@ class Delete(InFolder, frozen=True):
     files: Sequence[Entry]
 
 
-Operation = List | Sample | Stat | Fetch | Stage | Publish | Discard | Delete
+Operation = List | Sample | Stat | Fetch | Digests | Stage | Publish | Discard | Delete
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -74,7 +78,7 @@ class Request(msgspec.Struct, frozen=True):
 class Response(msgspec.Struct, frozen=True):
     number: int
     files: list[Entry] = []
-    text: str = ""  # a handle, a version, or the error's message
+    text: str = ""  # a handle, a version, digests between spaces, or the error's message
     error: str = ""  # its code
     is_last: bool = True
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,6 +14,7 @@ from idunno.base import descriptors
 from idunno.base.errors import DiskFailed, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.os_errors import reason
 from idunno.base.tasks import stop_if_cancelled
+from idunno.jobs.store import digest_of
 
 PLAIN: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 """Follows no symbolic link, and does not wait for the other end of a FIFO."""
@@ -48,6 +50,15 @@ def copy_range(source: int, start: int, end: int, target: int, offset: int) -> N
             raise OSError(errno.EIO, "the file is shorter than its size")
         start += count
         offset += count
+
+
+def read_digest(source: int) -> str:
+    """For `in_thread`. Raises OSError."""
+    hashed = hashlib.sha256()
+    while data := os.read(source, BUFFER_BYTES):
+        stop_if_cancelled()
+        hashed.update(data)
+    return digest_of(hashed)
 
 
 def os_error(error: OSError, url: str) -> IdunnoError:

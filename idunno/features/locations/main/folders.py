@@ -16,7 +16,7 @@ from idunno.base.descriptors import closing_descriptor
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.base.tasks import for_each, in_thread, stop_if_cancelled
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
-from idunno.features.locations.main.copying import PLAIN, copy_range, local_file, os_error
+from idunno.features.locations.main.copying import PLAIN, copy_range, local_file, os_error, read_digest
 from idunno.features.locations.main.walking import directory_at, entry_at, entry_of, is_empty, sync, walk
 from idunno.jobs.store import (
     ABSENT,
@@ -73,6 +73,20 @@ class SharedFolder:
                 await in_thread(self._check_mounted)
                 raise
 
+    async def digests(self, folder: str, files: Sequence[Entry]) -> list[str]:
+        steps = [files[at : at + COPIES_PER_STEP] for at in range(0, len(files), COPIES_PER_STEP)]
+        found: dict[Entry, str] = {}
+
+        async def read(step: Sequence[Entry]) -> None:
+            found.update(await in_thread(self._digests, folder, step))
+
+        try:
+            await for_each(steps, read, THREADS_PER_REQUEST)
+        except NotFound:
+            await in_thread(self._check_mounted)
+            raise
+        return [found[file] for file in files]
+
     async def stage(self, folder: str, name: str, path: str) -> str:
         staged = staged_name(int.from_bytes(os.urandom(8)))
         with local_file(self._node_directory / path, os.O_RDONLY) as source:
@@ -111,6 +125,15 @@ class SharedFolder:
                     with _reading(directory, folder, file) as source:
                         for copy in ranges:
                             copy_range(source, copy.start, copy.end, target, copy.offset)
+
+    def _digests(self, folder: str, files: Sequence[Entry]) -> dict[Entry, str]:
+        found = {}
+        for parent, siblings in groupby(files, lambda file: dirname(file.name)):
+            with directory_at(self._root, os.path.join(folder, parent, "")) as directory:
+                for file in siblings:
+                    with _reading(directory, folder, file) as source:
+                        found[file] = read_digest(source)
+        return found
 
     def _stage(self, url: str, source: int, staged: str) -> None:
         with self._parent(url, create=True) as directory:

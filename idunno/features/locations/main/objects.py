@@ -7,10 +7,11 @@ a write compares first.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import mmap
 import os
 import tempfile
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from itertools import zip_longest
 from pathlib import Path
@@ -27,10 +28,12 @@ from idunno.connectors.s3.client.failures import Failure
 from idunno.connectors.s3.client.settings import Settings, find_settings
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
 from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, local_file
-from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, written_meanwhile
+from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, digest_of, written_meanwhile
 from idunno.jobs.urls import S3
 
 RANGE_BYTES: Final = 8 * 1024 * 1024
+DIGEST_RANGE_BYTES: Final = 64 * 1024 * 1024
+"""Larger, because the ranges of a digest are read one after another."""
 AT_ONCE: Final = 32
 """The requests of one operation."""
 READS_MAX: Final = 64
@@ -91,6 +94,19 @@ class ObjectStore:
         with local_file(self._node_directory / path, os.O_WRONLY) as target:
             await for_each(ranges, lambda copy: self._fetch(folder, copy, target), AT_ONCE)
 
+    async def digests(self, folder: str, files: Sequence[Entry]) -> list[str]:
+        found: dict[Entry, str] = {}
+
+        async def read(file: Entry) -> None:
+            hashed = hashlib.sha256()
+            for at in range(0, file.size, DIGEST_RANGE_BYTES) or [0]:
+                end = min(at + DIGEST_RANGE_BYTES, file.size)
+                await self._read(folder, file, at, end, lambda _, piece: hashed.update(piece))
+            found[file] = digest_of(hashed)
+
+        await for_each(files, read, AT_ONCE)
+        return [found[file] for file in files]
+
     async def stage(self, folder: str, name: str, path: str) -> str:
         return path
 
@@ -145,20 +161,29 @@ class ObjectStore:
                     await bucket.request("delete", key, lambda store: store.delete_async(key))
 
     async def _fetch(self, folder: str, copy: Copy, target: int) -> None:
-        file = copy.file
-        if copy.start == copy.end:
+        def write(at: int, piece: memoryview) -> None:
+            descriptors.write(target, copy.offset + at - copy.start, [piece])
+
+        await self._read(folder, copy.file, copy.start, copy.end, write)
+
+    async def _read(self, folder: str, file: Entry, at: int, end: int, take: Callable[[int, memoryview], None]) -> None:
+        """Gives `take` each piece of [at, end) with its position, once and in order."""
+        if at == end:
             check_read(folder, file, await self.stat(folder, file.name))
             return
         bucket, key = await self._open(folder + file.name)
 
         async def get(store: S3Store) -> None:
-            options: Any = {"range": (copy.start, copy.end), "if_match": f'"{file.version}"'}
-            result, offset = await store.get_async(key, options=options), copy.offset
+            nonlocal at  # another attempt goes on where this one broke off
+            if at == end:
+                return
+            options: Any = {"range": (at, end), "if_match": f'"{file.version}"'}
+            result = await store.get_async(key, options=options)
             check_read(folder, file, _entry(file.name, result.meta))
             async for piece in result.stream(BUFFER_BYTES):
-                descriptors.write(target, offset, [memoryview(piece)])
-                offset += len(piece)
-            if offset - copy.offset != copy.end - copy.start:
+                take(at, memoryview(piece))
+                at += len(piece)
+            if at != end:
                 raise Unavailable(f"cannot read {folder}{file.name}: the response is incomplete; try again")
 
         try:

@@ -80,6 +80,8 @@ class Transfers:
                 return Response(number, [] if entry is None else [entry])
             case messages.Fetch(folder, copies, path):
                 await store.fetch(folder, copies, path)
+            case messages.Digests(folder, files):
+                return Response(number, text=" ".join(await store.digests(folder, files)))
             case messages.Stage(folder, name, path):
                 return Response(number, text=await store.stage(folder, name, path))
             case messages.Publish(folder, name, staged, replaces):

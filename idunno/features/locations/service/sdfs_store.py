@@ -8,6 +8,7 @@ put.
 from __future__ import annotations
 
 import asyncio
+import builtins
 import hashlib
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
@@ -17,25 +18,28 @@ from typing import Final, TypeVar
 
 from idunno.base.disk import Buffer, Disk, opened
 from idunno.base.errors import Conflict, NotFound, Unavailable
+from idunno.base.tasks import for_each
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.features.locations.core.messages import PAGE_FILES
 from idunno.formats.members import is_listed
-from idunno.jobs.store import Copy, Entry, check_count, check_read, check_replaces, written_meanwhile
+from idunno.jobs.store import Copy, Entry, check_count, check_read, check_replaces, digest_of, written_meanwhile
 from idunno.jobs.urls import SDFS
 from idunno.sdfs.client.file_calls import REQUEST_S
 from idunno.sdfs.client.file_client import FileClient, appending_to
+from idunno.sdfs.core.block_id import Offload
 
 TRANSFER_S: Final = 900.0
 CALLS_AT_ONCE: Final = 16
+DOWNLOADS_AT_ONCE: Final = 2
 
 T = TypeVar("T")
 
 
 class SdfsStore:
-    def __init__(self, cluster: Log, files: FileClient, disk: Disk) -> None:
-        self._cluster, self._files, self._disk = cluster, files, disk
+    def __init__(self, cluster: Log, files: FileClient, disk: Disk, offload: Offload) -> None:
+        self._cluster, self._files, self._disk, self._offload = cluster, files, disk, offload
 
     async def list(self, folder: str) -> Sequence[Entry]:
         await self._namespace()
@@ -56,7 +60,8 @@ class SdfsStore:
         return _find(await self._namespace(), folder, name)
 
     async def fetch(self, folder: str, copies: Sequence[Copy], path: str) -> None:
-        namespace = await self._unchanged(folder, copies)
+        files = [copy.file for copy in copies]
+        namespace = await self._unchanged(folder, files)
         names = dict.fromkeys(copy.file.name for copy in copies)
         small = {name: bytearray() for name in names if namespace.latest(_stored(folder, name)).small}
         pieces = _pieces(namespace, folder, [copy for copy in copies if copy.file.name not in small])
@@ -75,7 +80,21 @@ class SdfsStore:
             for copy in copies:
                 if copy.file.name in small:
                     await file.write(copy.offset, [small[copy.file.name][copy.start : copy.end]])
-        await self._unchanged(folder, copies)
+        await self._unchanged(folder, files)
+
+    async def digests(self, folder: str, files: Sequence[Entry]) -> builtins.list[str]:
+        namespace = await self._unchanged(folder, files)
+        records = {file: namespace.latest(_stored(folder, file.name)) for file in files}
+        found: dict[Entry, str] = {}
+
+        async def read(file: Entry) -> None:
+            found[file] = await self._digest(folder, file.name, records[file])
+
+        await _in_batches([file for file in records if records[file].small], read)
+        # A download holds several blocks in memory, so only a few run at once.
+        await for_each([file for file in records if not records[file].small], read, DOWNLOADS_AT_ONCE)
+        await self._unchanged(folder, files)
+        return [found[file] for file in files]
 
     async def stage(self, folder: str, name: str, path: str) -> str:
         return path
@@ -105,6 +124,18 @@ class SdfsStore:
 
         await _in_batches(files, delete)
 
+    async def _digest(self, folder: str, name: str, record: VersionRecord) -> str:
+        hashed = hashlib.sha256()
+
+        async def sink(_: int, block: Buffer) -> None:
+            await self._offload(lambda: hashed.update(block))
+
+        if record.small:  # users may not read its content as a block
+            await self._files.get(_stored(folder, name), sink, timeout_s=REQUEST_S)
+        else:
+            await self._files.fetch(record.blocks, sink, what=f"read of {folder}{name}", timeout_s=TRANSFER_S)
+        return digest_of(hashed)
+
     async def _put(self, path: str, name: str, if_version: int) -> int:
         offset = 0
 
@@ -121,9 +152,9 @@ class SdfsStore:
     async def _namespace(self) -> Namespace:
         return (await self._cluster.read(REQUEST_S)).namespace
 
-    async def _unchanged(self, folder: str, copies: Sequence[Copy]) -> Namespace:
+    async def _unchanged(self, folder: str, files: Sequence[Entry]) -> Namespace:
         namespace = await self._namespace()
-        for file in dict.fromkeys(copy.file for copy in copies):
+        for file in dict.fromkeys(files):
             check_read(folder, file, _find(namespace, folder, file.name))
         return namespace
 

@@ -87,7 +87,8 @@ class LocationService:
     def _sdfs_store(self, actor: Actor) -> Store:
         if actor not in self._sdfs_stores:
             caller = LocalCaller(self._node.server, Peer(actor, local=True))
-            self._sdfs_stores[actor] = SdfsStore(self._node.cluster, self._file_client(lambda: caller), self._node.disk)
+            node, files = self._node, self._file_client(lambda: caller)
+            self._sdfs_stores[actor] = SdfsStore(node.cluster, files, node.disk, node.offload)
         return self._sdfs_stores[actor]
 
     async def _add(self, call: Call[api.AddLocation]) -> api.LocationCheck:

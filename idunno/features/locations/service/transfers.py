@@ -7,9 +7,10 @@ library may print anything. The node ends an idle helper itself, so that no requ
 from __future__ import annotations
 
 import asyncio
+import builtins
 import logging
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count, pairwise
@@ -30,6 +31,8 @@ log = logging.getLogger("idunno.node")
 IDLE_S: Final = 300.0
 REQUEST_S: Final = 1000.0
 """Above the timeouts of S3, whose errors say more."""
+DIGEST_BYTES: Final = 1024**3
+"""What one request reads, unless a single file is larger. So it ends within REQUEST_S."""
 END_S: Final = 2.0
 """For a cancelled request or a killed process to end. A mount that hangs can prevent both."""
 
@@ -197,6 +200,12 @@ class _HelperStore:
         for at in range(0, len(copies), PAGE_FILES):
             await self._call(messages.Fetch(folder, copies[at : at + PAGE_FILES], path))
 
+    async def digests(self, folder: str, files: Sequence[Entry]) -> builtins.list[str]:
+        found = []
+        for page in _digest_pages(files):
+            found += (await self._call(messages.Digests(folder, page))).text.split()
+        return found
+
     async def stage(self, folder: str, name: str, path: str) -> str:
         return (await self._call(messages.Stage(folder, name, path))).text
 
@@ -212,3 +221,14 @@ class _HelperStore:
 
     async def _call(self, operation: Operation) -> _Result:
         return await self._process.call(self._root, operation)
+
+
+def _digest_pages(files: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
+    start = size = 0
+    for at, file in enumerate(files):
+        if at > start and (at - start == PAGE_FILES or size + file.size > DIGEST_BYTES):
+            yield files[start:at]
+            start, size = at, 0
+        size += file.size
+    if files:
+        yield files[start:]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 
@@ -34,11 +35,20 @@ class UserStore:
         async with self._store(folder, (copy.file.name for copy in copies), writes=False) as (_, store):
             for copy in copies:
                 url = folder + copy.file.name
-                if copy.file.version == SPECIAL:
-                    raise InvalidArgument(f"{url} is a symbolic link or a special file: put a copy in its place")
+                _check_plain(folder, copy.file)
                 if not 0 <= copy.start <= copy.end <= copy.file.size or copy.offset < 0:
                     raise InvalidArgument(f"{url} has no bytes {copy.start} to {copy.end}: check that it is complete")
             await store.fetch(folder, copies, path)
+
+    async def digests(self, folder: str, files: Sequence[Entry]) -> builtins.list[str]:
+        found = []
+        for at in range(0, len(files), PAGE_FILES):
+            page = files[at : at + PAGE_FILES]
+            async with self._store(folder, (file.name for file in page), writes=False) as (_, store):
+                for file in page:
+                    _check_plain(folder, file)
+                found += await store.digests(folder, page)
+        return found
 
     async def stage(self, folder: str, name: str, path: str) -> str:
         async with self._store(folder, [name], writes=True) as (_, store):
@@ -70,3 +80,8 @@ class UserStore:
             yield await self._permitted(url or folder, writes)
         except (NoQuorum, NotLeader, NotReady, Unconfirmed) as error:
             raise Unavailable(str(error)) from error
+
+
+def _check_plain(folder: str, file: Entry) -> None:
+    if file.version == SPECIAL:
+        raise InvalidArgument(f"{folder}{file.name} is a symbolic link or a special file: put a copy in its place")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import random
 from contextlib import asynccontextmanager
 from itertools import count
@@ -86,7 +87,7 @@ async def running(folder, size=1, version=7):
 async def check_contract(nodes, root):
     """`root` is a folder that alice may write."""
     assert await nodes.store.stat(*split(root)) is None
-    for check in (_listing, _hidden_folders, _ranges, _versions, _names):
+    for check in (_listing, _hidden_folders, _ranges, _digests, _versions, _names):
         await check(nodes, nodes.store, f"{root}{check.__name__}/")
 
 
@@ -126,6 +127,19 @@ async def _ranges(nodes, store, folder):
         await nodes.fetch(folder, [Copy(small, 1, 7, 0)])
 
 
+async def _digests(nodes, store, folder):
+    contents = {"z": b"abc", "large": content_of(9 * MB), "a/empty": b"", "a/copy": b"abc"}
+    files = [await nodes.write(folder, name, content) for name, content in contents.items()]
+    assert await store.digests(folder, files) == [hashlib.sha256(one).hexdigest()[:16] for one in contents.values()]
+    assert await store.digests(folder, []) == []
+    replaced = await nodes.write(folder, "z", b"xyz", files[0].version)
+    with pytest.raises(Conflict, match="z has changed"):
+        await store.digests(folder, files)
+    await store.delete(folder, [replaced])
+    with pytest.raises(NotFound, match="z was deleted"):
+        await store.digests(folder, [replaced])
+
+
 async def _versions(nodes, store, folder):
     writes = (nodes.write(folder, "part", b"%03d" % number) for number in range(4))
     [first] = [end for end in await asyncio.gather(*writes, return_exceptions=True) if not isinstance(end, Conflict)]
@@ -151,6 +165,7 @@ async def _names(nodes, store, folder):
             store.stat(folder, name),
             store.list(f"{folder}{name}/"),
             nodes.read(folder, Entry(name, 1, "1")),
+            store.digests(folder, [Entry(name, 1, "1")]),
             store.stage(folder, name, "local"),
             store.publish(folder, name, "local", ABSENT),
             store.discard(folder, name, "local"),
