@@ -83,6 +83,12 @@ class Store(Protocol):
         """Skips those that are gone or have another version. Removes folders that become empty."""
         ...
 
+    async def probe_conditions(self, folder: str) -> bool:
+        """Whether the store itself refuses to create a file that exists. If not, `publish` can
+        overwrite what appears just after its comparison. Needs the right to write, since it tries
+        that with a staged file, which it removes."""
+        ...
+
 
 class Stores(Protocol):
     def of(self, user: str) -> Store: ...
@@ -133,6 +139,14 @@ def check_replaces(url: str, replaces: str, present: Entry | None) -> None:
 
 def written_meanwhile(url: str) -> Conflict:
     return Conflict(f"{url} was written or deleted meanwhile: run the job again")
+
+
+def lacks_conditions(folder: str) -> str:
+    """The warning for a folder that fails `Store.probe_conditions`."""
+    return (
+        f"{folder} has no conditional writes, so a commit to a Delta table there can overwrite another writer's: "
+        "let only one program write to such a table at a time, or use storage that has them"
+    )
 
 
 def check_count(folder: str, files: int) -> None:

@@ -12,7 +12,7 @@ from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.serving.cluster_file import ClusterFile, location_fields, schedule_fields
-from idunno.features.locations.api import Location, LocationList
+from idunno.features.locations.api import LocationList
 from idunno.features.schedules.api import ScheduleList
 from idunno.features.schedules.client import put_schedule
 from idunno.jobs.datasets.spec import DatasetSpec
@@ -57,13 +57,7 @@ def _location_steps(cluster: Cluster, file: ClusterFile, listed: LocationList) -
         what = differences(there.get(url, {}), location_fields(location))
         if what or url not in there:
             change = Change("change" if url in there else "add", "location", url, what)
-            yield Step(change, partial(_add_location, cluster, location))
-
-
-async def _add_location(cluster: Cluster, location: Location) -> None:
-    check = await cluster.add_location(location.url, write=location.write, users=location.users)
-    for warning in check.warnings:
-        log.warning("location %s: %s", location.url, warning)
+            yield Step(change, partial(cluster.add_location, url, write=location.write, users=location.users))
 
 
 def _schedule_steps(

@@ -25,7 +25,7 @@ class LocationCheck(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
     url: str
     nodes: list[str] = []  # the names of those that reach it
     problems: dict[str, str] = {}  # by the node's name
-    warnings: list[str] = []  # what could not be proved
+    warnings: list[str] = []  # what could not be proved, and folders without conditional writes
 
 
 class AddLocation(msgspec.Struct, frozen=True):

@@ -36,7 +36,7 @@ def add(url: str, write: tuple[str, ...], users: tuple[str, ...]) -> None:
 
     async def body(cluster: Cluster) -> LocationCheck:
         old = next((known for known in await cluster.locations() if known.url == new.url), new)
-        check = await cluster.add_location(url, write=write, users=users)
+        check = await cluster._add_location(new)
         if old != new:
             note(f"replaced {_described(old)}")
         return check

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from idunno.client import compat
-from idunno.client.connection.base import Base
+from idunno.client.connection.base import Base, log
 from idunno.features.locations.api import (
     ADD_LOCATION,
     CHECK_S,
@@ -38,13 +38,20 @@ class Locations(Base):
 
         Only admins may. `write` names the folders in it that may be written, and `users` who
         may use it beside admins. A location with this URL is replaced. Every node tries it with
-        its own credentials; if one fails, this raises and changes nothing.
+        its own credentials; if one fails, this raises and changes nothing. Warnings, as
+        for a folder without conditional writes, are logged and returned.
 
         >>> await cluster.add_location("s3://lake/", write="s3://lake/scores/", users="ada")
         """
-        request = AddLocation(location_of(url, write, users))
+        check = await self._add_location(location_of(url, write, users))
+        for warning in check.warnings:
+            log.warning("location %s: %s", check.url, warning)
+        return check
+
+    async def _add_location(self, location: Location) -> LocationCheck:
+        """For a caller that shows the warnings itself."""
         with compat.needs_version_7("locations"):
-            return await self._call(ADD_LOCATION, request, self._deadline(CHECK_S))
+            return await self._call(ADD_LOCATION, AddLocation(location), self._deadline(CHECK_S))
 
     async def locations(self) -> list[Location]:
         """List the locations that you may use.

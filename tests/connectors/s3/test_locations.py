@@ -32,7 +32,7 @@ async def test_write_whose_response_is_lost_succeeds(s3, s3_server, tmp_path, mo
     with closing(Proxy(s3_server.port, ["n1"])) as proxy:
         monkeypatch.setenv("AWS_ENDPOINT_URL", proxy.endpoints["n1"])
         store, version = ObjectStore(tmp_path), ABSENT
-        for content in (b"created", b"replaced"):
+        for content in (b"created", b"replaced", b""):
             (tmp_path / "staged").write_bytes(content)
             proxy.faults = iter([None, "lose"])  # HEAD, PUT
             version = await store.publish(f"{s3.url}/", "a", "staged", version)

@@ -91,6 +91,9 @@ class _SteppedStore:
         await self._call("delete", files[0].name, folder, files)
         self._unstoppable -= urls
 
+    async def probe_conditions(self, folder):
+        return await self._store.probe_conditions(folder)
+
     async def _call(self, method, name, folder, *args):
         await self._steps.take(f"before {method}", folder + name)
         result = await getattr(self._store, method)(folder, *args)

@@ -119,6 +119,9 @@ class SimExternal:
                 if folder + file.name in self._lake.contents:
                     self._lake.set(folder + file.name, None)
 
+    async def probe_conditions(self, folder: str) -> bool:
+        return True
+
     async def _upload(self, path: str) -> bytes:
         content = await self._disk.read_all(path, bytes_max=1 << 30)
         await self._travel()

@@ -66,7 +66,11 @@ class Delete(InFolder, frozen=True):
     files: Sequence[Entry]
 
 
-Operation = List | Sample | Stat | Fetch | Digests | Stage | Publish | Discard | Delete
+class ProbeConditions(InFolder, frozen=True):
+    pass
+
+
+Operation = List | Sample | Stat | Fetch | Digests | Stage | Publish | Discard | Delete | ProbeConditions
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -81,6 +85,7 @@ class Response(msgspec.Struct, frozen=True):
     text: str = ""  # a handle, a version, digests between spaces, or the error's message
     error: str = ""  # its code
     is_last: bool = True
+    has_conditions: bool = False
 
 
 def encode(message: Request | Response) -> bytes:

@@ -14,7 +14,7 @@ from idunno.base import descriptors
 from idunno.base.errors import DiskFailed, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.os_errors import reason
 from idunno.base.tasks import stop_if_cancelled
-from idunno.jobs.store import digest_of
+from idunno.jobs.store import digest_of, staged_name
 
 PLAIN: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 """Follows no symbolic link, and does not wait for the other end of a FIFO."""
@@ -30,6 +30,10 @@ def local_file(path: Path, flags: int) -> Iterator[int]:
         raise NotFound(f"the node's file {path.name} is gone: run the job again") from None
     with descriptors.closing_descriptor(descriptor):
         yield descriptor
+
+
+def new_staged_name() -> str:
+    return staged_name(int.from_bytes(os.urandom(8)))
 
 
 def copy_range(source: int, start: int, end: int, target: int, offset: int) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import errno
 import os
+import re
 import time
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -16,7 +16,8 @@ from idunno.base.descriptors import closing_descriptor
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.base.tasks import for_each, in_thread, stop_if_cancelled
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
-from idunno.features.locations.main.copying import PLAIN, copy_range, local_file, os_error, read_digest
+from idunno.features.locations.main.copying import PLAIN, copy_range, local_file, new_staged_name, os_error, read_digest
+from idunno.features.locations.main.creating import refuses_second_create, rename_if_absent, reserve_and_rename, unlink
 from idunno.features.locations.main.walking import directory_at, entry_at, entry_of, is_empty, sync, walk
 from idunno.jobs.store import (
     ABSENT,
@@ -26,7 +27,6 @@ from idunno.jobs.store import (
     Entry,
     check_read,
     check_replaces,
-    staged_name,
     written_meanwhile,
 )
 from idunno.jobs.urls import FILE, contains, split
@@ -35,7 +35,7 @@ THREADS_PER_REQUEST: Final = 4
 """They hide the round trips of a network file system."""
 COPIES_PER_STEP: Final = 64
 COARSEST_TIME_NS: Final = 2_000_000_000
-_NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
+_LOG_ENTRY: Final = re.compile(r".*/_delta_log/\d+\.json")
 
 
 class SharedFolder:
@@ -88,7 +88,7 @@ class SharedFolder:
         return [found[file] for file in files]
 
     async def stage(self, folder: str, name: str, path: str) -> str:
-        staged = staged_name(int.from_bytes(os.urandom(8)))
+        staged = new_staged_name()
         with local_file(self._node_directory / path, os.O_RDONLY) as source:
             await in_thread(self._stage, folder + name, source, staged)
         return staged
@@ -103,6 +103,15 @@ class SharedFolder:
         for parent, siblings in groupby(files, lambda file: split(folder + file.name)[0]):
             await in_thread(self._delete, parent, list(siblings))
             await in_thread(self._remove_empty, folder, parent)
+
+    async def probe_conditions(self, folder: str) -> bool:
+        def probe() -> bool:
+            name = new_staged_name()
+            with self._parent(folder + name, create=True) as directory:
+                assert directory is not None
+                return refuses_second_create(directory, new_staged_name(), name)
+
+        return await in_thread(probe)
 
     @contextmanager
     def _parent(self, url: str, *, create: bool = False) -> Iterator[int | None]:
@@ -148,7 +157,7 @@ class SharedFolder:
                     os.fsync(target)
                 stop_if_cancelled()
             except BaseException:
-                _unlink(directory, staged)
+                unlink(directory, staged)
                 raise
 
     def _publish(self, url: str, staged: str, replaces: str) -> str:
@@ -180,7 +189,7 @@ class SharedFolder:
                 present = _present(directory, name)
                 # A staged file may have grown since the listing, and its name never comes again.
                 if present is not None and (present.version == file.version or STAGED.fullmatch(name)):
-                    _unlink(directory, name)
+                    unlink(directory, name)
             sync(directory)
 
     def _remove_empty(self, kept: str, folder: str) -> None:
@@ -225,22 +234,17 @@ def _reading(directory: int | None, folder: str, file: Entry) -> Iterator[int]:
 
 
 def _create(directory: int, staged: str, url: str) -> bool:
-    """A rename that replaces nothing. False: the file system has no hard links."""
+    """A rename that replaces nothing. False: the file system has none, so the caller compares."""
     try:
-        os.link(staged, basename(url), src_dir_fd=directory, dst_dir_fd=directory, follow_symlinks=False)
+        if rename_if_absent(directory, staged, basename(url)):
+            return True
+        # Other programs write a log too. A run's own files must rather never be seen empty.
+        if _LOG_ENTRY.fullmatch(url):
+            reserve_and_rename(directory, staged, basename(url))
+            return True
     except FileExistsError:
         raise written_meanwhile(url) from None
-    except OSError as error:
-        if error.errno in _NO_LINKS:
-            return False
-        raise
-    _unlink(directory, staged)
-    return True
-
-
-def _unlink(directory: int, name: str) -> None:
-    with suppress(FileNotFoundError):  # another task was faster
-        os.unlink(name, dir_fd=directory)
+    return False
 
 
 def _checked(staged: str) -> str:

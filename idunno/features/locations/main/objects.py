@@ -1,7 +1,7 @@
 """Transfers to and from S3. A version is an ETag without its quotes.
 
 Some servers ignore the conditions of a request. So a read checks the ETag of its response too, and
-a write compares first.
+each attempt of a write or a deletion compares first.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ import os
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Final
 
-from obstore import exceptions
 from obstore.store import S3Store
 
 from idunno.base import descriptors
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, Unavailable
 from idunno.base.tasks import begin, for_each, in_thread
 from idunno.connectors.s3.client.buckets import READ_S, REQUEST_S, Bucket
-from idunno.connectors.s3.client.failures import Failure
 from idunno.connectors.s3.client.settings import Settings, find_settings
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
-from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, local_file
-from idunno.jobs.store import ABSENT, Copy, Entry, check_read, check_replaces, digest_of, written_meanwhile
+from idunno.features.locations.main.conditional import REFUSALS, Put, refuses_second_create, version_of
+from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, local_file, new_staged_name
+from idunno.jobs.store import ABSENT, Copy, Entry, check_read, digest_of, written_meanwhile
 from idunno.jobs.urls import S3
 
 RANGE_BYTES: Final = 8 * 1024 * 1024
@@ -54,7 +54,10 @@ class ObjectStore:
         self._buckets: dict[tuple[str, float], Bucket] = {}
         self._opening = asyncio.Lock()
         self._reads, self._writes = asyncio.Semaphore(READS_MAX), asyncio.Semaphore(WRITES_MAX)
-        self._has_conditions = self._quotes_tags = True
+        self._deletes = asyncio.Semaphore(AT_ONCE)
+        # What servers have shown. It is forgotten with the settings.
+        self._bare_tags: set[str] = set()  # buckets that match an ETag only without its quotes
+        self._refusing: set[tuple[str, bool]] = set()  # folders with 501, and if to a create
 
     async def pages(self, folder: str, *, only_plain: bool = False) -> AsyncGenerator[list[Entry], None]:
         bucket, prefix = await self._open(folder)
@@ -113,39 +116,18 @@ class ObjectStore:
     async def publish(self, folder: str, name: str, staged: str, replaces: str) -> str:
         async with self._writes, _content(self._node_directory / staged) as content:
             bucket, key = await self._open(folder + name, body_bytes=max(1, len(content)))
-            check_replaces(folder + name, replaces, await self.stat(folder, name))
-
-            async def put(store: S3Store, is_quoted: bool) -> str:
-                condition: Any = (
-                    "create" if replaces == ABSENT else {"e_tag": f'"{replaces}"' if is_quoted else replaces}
-                )
-                mode = condition if self._has_conditions else None
-                try:
-                    # obstore copies a buffer, but not the items of an iterator.
-                    return _version(await store.put_async(key, iter([content]), mode=mode, use_multipart=False))
-                except (exceptions.PreconditionError, exceptions.AlreadyExistsError) as error:
-                    present = await self.stat(folder, name)
-                    if is_quoted and Failure(error).status == "412" and present and present.version == replaces:
-                        written = await put(store, False)  # Ceph matches an ETag only without its quotes
-                        self._quotes_tags = False
-                        return written
-                    # If a response is lost, the next attempt meets its own write. An empty file,
-                    # such as _SUCCESS, does not show whose it is.
-                    if content and (version := await _version_if_equal(store, key, content)):
-                        return version
-                    raise
-                except exceptions.BaseError as error:
-                    if mode is None or not Failure(error).is_not_implemented:
-                        raise
-                self._has_conditions = False
-                return await put(store, is_quoted)
-
+            kind = (folder, replaces == ABSENT)
+            refusals, is_quoted = self._refusals(kind, len(content)), bucket.name not in self._bare_tags
+            put = Put(bucket, key, content, replaces, partial(self.stat, folder, name), refusals, is_quoted)
             try:
-                return await bucket.request("write", key, lambda store: put(store, self._quotes_tags))
+                version = await put.run()
             except Conflict:
                 raise written_meanwhile(folder + name) from None
             except NotFound as error:  # the bucket
                 raise Unavailable(str(error)) from None
+            if put.was_accepted:
+                self._learn(kind, put)
+            return version
 
     async def discard(self, folder: str, name: str, staged: str) -> None:
         return
@@ -153,12 +135,41 @@ class ObjectStore:
     async def delete(self, folder: str, files: Sequence[Entry]) -> None:
         await for_each(files, lambda file: self._delete(folder, file), AT_ONCE)
 
+    async def probe_conditions(self, folder: str) -> bool:
+        bucket, key = await self._open(folder + new_staged_name(), body_bytes=1)
+        try:
+            return await refuses_second_create(bucket, key)
+        except NotFound as error:  # the bucket
+            raise Unavailable(str(error)) from None
+        finally:
+            with suppress(NotFound):  # it was not created
+                await bucket.request("delete", key, lambda store: store.delete_async(key))
+
+    def _refusals(self, kind: tuple[str, bool], size: int) -> int:
+        """How often a write offers its condition to a server that responds with 501. A small one,
+        such as a commit, always does. A large one is not sent twice to a folder known to refuse."""
+        if kind not in self._refusing:
+            return REFUSALS
+        return 1 if size <= RANGE_BYTES else 0
+
+    def _learn(self, kind: tuple[str, bool], put: Put) -> None:
+        if not put.refusals_left:
+            self._refusing.add(kind)
+            return
+        self._refusing.discard(kind)
+        if not put.is_quoted:
+            self._bare_tags.add(put.bucket.name)
+
     async def _delete(self, folder: str, file: Entry) -> None:
-        bucket, key = await self._open(folder + file.name)
-        if (present := await self.stat(folder, file.name)) is not None and present.version == file.version:
-            with suppress(NotFound):  # another task was faster
-                async with self._reads:
-                    await bucket.request("delete", key, lambda store: store.delete_async(key))
+        bucket, key = await self._open(folder + file.name, body_bytes=1)
+
+        async def attempt(store: S3Store) -> None:
+            if (present := await self.stat(folder, file.name)) is not None and present.version == file.version:
+                await store.delete_async(key)
+
+        with suppress(NotFound):  # another task was faster
+            async with self._deletes:
+                await bucket.request("delete", key, attempt)
 
     async def _fetch(self, folder: str, copy: Copy, target: int) -> None:
         def write(at: int, piece: memoryview) -> None:
@@ -210,7 +221,8 @@ class ObjectStore:
         return [file for file in files if file.size or file.name in real]
 
     async def _open(self, url: str, *, body_bytes: int = 0) -> tuple[Bucket, str]:
-        """The bucket, with timeouts that suit a request of this size, and the key."""
+        """The bucket, with timeouts that suit a request of this size, and the key. With
+        `body_bytes`, obstore repeats no request by itself."""
         name, _, key = url.removeprefix(S3).partition("/")
         timeout_s = 0 if not body_bytes else REQUEST_S if body_bytes <= RANGE_BYTES else READ_S
         async with self._opening:
@@ -219,6 +231,8 @@ class ObjectStore:
                 self._settings = await asyncio.to_thread(find_settings, os.environ)
                 self._expires_s = now_s + SETTINGS_S
                 self._buckets.clear()
+                self._bare_tags.clear()
+                self._refusing.clear()
             if (name, timeout_s) not in self._buckets:
                 bucket = Bucket(name, "", self._settings, reads_only=not body_bytes, write_s=timeout_s)
                 self._buckets[name, timeout_s] = bucket
@@ -226,27 +240,7 @@ class ObjectStore:
 
 
 def _entry(name: str, meta: Any) -> Entry:
-    return Entry(name, meta["size"], _version(meta))
-
-
-def _version(meta: Any) -> str:
-    return str(meta["e_tag"]).strip('"')
-
-
-async def _version_if_equal(store: S3Store, key: str, content: memoryview) -> str | None:
-    """Compares bytes, because the ETag of an encrypted object is not their digest."""
-    try:
-        result = await store.get_async(key)
-    except FileNotFoundError:
-        return None
-    if result.meta["size"] != len(content):
-        return None
-    version, offset = _version(result.meta), 0
-    async for piece in result.stream(BUFFER_BYTES):
-        if bytes(piece) != bytes(content[offset : offset + len(piece)]):
-            return None
-        offset += len(piece)
-    return version
+    return Entry(name, meta["size"], version_of(meta))
 
 
 @asynccontextmanager

@@ -90,6 +90,8 @@ class Transfers:
                 await store.discard(folder, name, staged)
             case messages.Delete(folder, files):
                 await store.delete(folder, files)
+            case messages.ProbeConditions(folder):
+                return Response(number, has_conditions=await store.probe_conditions(folder))
         return Response(number)
 
     def _store(self, root: str) -> SharedFolder | ObjectStore:

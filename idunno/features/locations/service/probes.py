@@ -4,6 +4,7 @@ The node that is asked writes a marker into each writable folder, and picks a fe
 Every node must see these with the same versions, and write a marker of its own. So a read-only
 location is only compared, and a copy with equal versions passes. A marker goes through all that a
 run does with a part. It is alone in a hidden folder, which is quick to list and which runs ignore.
+Each node also finds out there whether a file that exists can be created again.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound,
 from idunno.base.ids import NodeId
 from idunno.base.tasks import for_each
 from idunno.features.locations.api import Location, LocationCheck
-from idunno.jobs.store import ABSENT, Copy, Entry, External, Store, staged_name
+from idunno.jobs.store import ABSENT, Copy, Entry, External, Store, lacks_conditions, staged_name
+from idunno.jobs.urls import split
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
 
@@ -36,6 +38,7 @@ class Probe(msgspec.Struct, frozen=True):
 
 class Probed(msgspec.Struct, frozen=True):
     unseen: list[Entry]
+    unconditional: list[str] = []  # writable folders without conditional writes; not from 0.5.0
 
 
 PROBE: Final = Method("location.probe", Probe, Probed, Role.NODE)
@@ -53,6 +56,7 @@ class Probes:
         others = [node for node in roster.present_nodes() if node != self._node.id]
         problems: dict[NodeId, str] = {}
         files: list[Entry] = []
+        unconditional: set[str] = set()
 
         @contextmanager
         def noting_own_problem() -> Iterator[None]:
@@ -65,12 +69,13 @@ class Probes:
             async with AsyncExitStack() as markers:
                 with noting_own_problem():
                     async with _step(url):
-                        files = await self._try(location, markers)
-                problems.update(await self._ask(others, Probe(location, files)))
+                        files = await self._try(location, markers, unconditional)
+                problems.update(await self._ask(others, Probe(location, files), unconditional))
         tried = [self._node.id, *others]
         warnings = [f"{node.name} is down, and was not tried" for node in roster.nodes() if node.node not in tried]
         if others and not files and not problems:
             warnings.append("it has no file by which to prove that all nodes see the same folder")
+        warnings += map(lacks_conditions, sorted(unconditional))
         return LocationCheck(
             url=url,
             nodes=sorted(roster.name(node) for node in tried if node not in problems),
@@ -78,13 +83,14 @@ class Probes:
             warnings=warnings,
         )
 
-    async def _ask(self, nodes: list[NodeId], probe: Probe) -> dict[NodeId, str]:
-        """The problems of other nodes."""
+    async def _ask(self, nodes: list[NodeId], probe: Probe, unconditional: set[str]) -> dict[NodeId, str]:
+        """The problems of other nodes. Adds to `unconditional`, since their mounts may differ."""
         responses, errors = await self._node.call_all(nodes, PROBE, probe, timeout_s=STEP_S + 3)
         async with _step(probe.location.url):
             changed = await self._unseen(probe.location.url, probe.files)  # by other programs
         problems = {node: str(error) for node, error in errors.items()}
         for node, response in responses.items():
+            unconditional.update(response.unconditional)
             if unseen := [file.name for file in response.unseen if file not in changed]:
                 problems[node] = (
                     f"it sees another folder than {self._node.machine.roster.name(self._node.id)} does "
@@ -93,19 +99,23 @@ class Probes:
         return problems
 
     async def _probe(self, call: Call[Probe]) -> Probed:
-        location = call.request.location
+        location, unconditional = call.request.location, set[str]()
         async with AsyncExitStack() as markers, _step(location.url):
-            await self._try(location, markers)
-            return Probed(await self._unseen(location.url, call.request.files))
+            await self._try(location, markers, unconditional)
+            return Probed(await self._unseen(location.url, call.request.files), sorted(unconditional))
 
-    async def _try(self, location: Location, markers: AsyncExitStack) -> list[Entry]:
-        """List, read and write. Returns what other nodes must see until `markers` is closed."""
+    async def _try(self, location: Location, markers: AsyncExitStack, unconditional: set[str]) -> list[Entry]:
+        """List, read and write. Returns what other nodes must see until `markers` is closed, and
+        adds the folders without conditional writes to `unconditional`."""
         store, files = self._external.at(location.url), list(await self._external.sample(location.url))
         await self._try_reading(store, location.url, files)
 
         async def try_folder(folder: str) -> None:
             marker = await self._try_writing(store, folder, markers)
             files.append(Entry(folder.removeprefix(location.url) + marker.name, marker.size, marker.version))
+            # Beside the marker, because a run in `folder` would delete a staged file there.
+            if not await store.probe_conditions(split(folder + marker.name)[0]):
+                unconditional.add(folder)
 
         await for_each(location.write, try_folder, FOLDERS_AT_ONCE)
         return files

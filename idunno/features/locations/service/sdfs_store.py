@@ -124,6 +124,9 @@ class SdfsStore:
 
         await _in_batches(files, delete)
 
+    async def probe_conditions(self, folder: str) -> bool:
+        return True  # the state machine checks the version of every put
+
     async def _digest(self, folder: str, name: str, record: VersionRecord) -> str:
         hashed = hashlib.sha256()
 

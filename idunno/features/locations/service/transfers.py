@@ -44,12 +44,13 @@ class _Result:
     is_sorted: bool = True
     text: str = ""
     error: str = ""
+    has_conditions: bool = False
 
     def add(self, response: Response) -> None:
         self.is_sorted &= all(a.name < b.name for a, b in pairwise(self.files[-1:] + response.files))
         self.files += response.files
         if response.is_last:
-            self.text, self.error = response.text, response.error
+            self.text, self.error, self.has_conditions = response.text, response.error, response.has_conditions
             self.ended.set()
 
 
@@ -218,6 +219,9 @@ class _HelperStore:
     async def delete(self, folder: str, files: Sequence[Entry]) -> None:
         for at in range(0, len(files), PAGE_FILES):
             await self._call(messages.Delete(folder, files[at : at + PAGE_FILES]))
+
+    async def probe_conditions(self, folder: str) -> bool:
+        return (await self._call(messages.ProbeConditions(folder))).has_conditions
 
     async def _call(self, operation: Operation) -> _Result:
         return await self._process.call(self._root, operation)

@@ -68,6 +68,10 @@ class UserStore:
             async with self._store(folder, (file.name for file in page), writes=True) as (_, store):
                 await store.delete(folder, page)
 
+    async def probe_conditions(self, folder: str) -> bool:
+        async with self._store(folder, (), writes=True) as (_, store):
+            return await store.probe_conditions(folder)
+
     @asynccontextmanager
     async def _store(
         self, folder: str, names: Iterable[str], *, writes: bool, url: str = ""

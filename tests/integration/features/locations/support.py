@@ -87,7 +87,7 @@ async def running(folder, size=1, version=7):
 async def check_contract(nodes, root):
     """`root` is a folder that alice may write."""
     assert await nodes.store.stat(*split(root)) is None
-    for check in (_listing, _hidden_folders, _ranges, _digests, _versions, _names):
+    for check in (_listing, _hidden_folders, _ranges, _digests, _versions, _conditions, _names):
         await check(nodes, nodes.store, f"{root}{check.__name__}/")
 
 
@@ -157,6 +157,11 @@ async def _versions(nodes, store, folder):
     with pytest.raises(Conflict):
         await nodes.write(folder, "part", b"old", second.version)
     assert await nodes.write(folder, "part", b"new") not in (first, second)
+
+
+async def _conditions(nodes, store, folder):
+    assert await store.probe_conditions(folder)
+    assert await store.list(folder) == []
 
 
 async def _names(nodes, store, folder):
