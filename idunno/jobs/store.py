@@ -142,10 +142,11 @@ def written_meanwhile(url: str) -> Conflict:
 
 
 def lacks_conditions(folder: str) -> str:
-    """The warning for a folder that fails `Store.probe_conditions`."""
+    """The warning for a folder that fails `Store.probe_conditions`. The URL comes late, because
+    a long note is cut."""
     return (
-        f"{folder} has no conditional writes, so a commit to a Delta table there can overwrite another writer's: "
-        "let only one program write to such a table at a time, or use storage that has them"
+        f"without conditional writes a Delta commit can overwrite another writer's, and {folder} has none: "
+        "let only one program at a time write to a table there"
     )
 
 

@@ -8,7 +8,7 @@ from idunno.worker.datasets.run import Run
 
 
 async def overwrite_warning(run: Run) -> str:
-    """One sentence, or "" if the output has conditional writes. Each run asks anew: the server may
+    """One sentence, or "" if the output has conditional writes. Each run asks again: the server may
     have changed since its location was added, and earlier releases did not ask. Raises what another
     attempt may get past."""
     folder = run.spec.output
