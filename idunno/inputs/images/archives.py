@@ -3,20 +3,24 @@
 # Rule 1: images are read one at a time: memory holds one member, not the archive.
 # Rule 2: under the first release's rules, every member that is not hidden is a row. With
 #         `filtered`, only likely inputs are (members.py), and their names are decoded for users.
+# Rule 3: the links of a tar archive are its last rows. Releases up to 0.5.0 skip them, so the row
+#         numbers in their jobs and manifests still mean the same files.
 from __future__ import annotations
 
 import os
+import stat
 import struct
 import tarfile
 import zipfile
 import zlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
 from gzip import BadGzipFile, GzipFile
-from typing import IO, Final, cast
+from typing import IO, Final, NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument
 from idunno.formats.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
+from idunno.formats.detection import GZIP
 from idunno.formats.members import (
     IMAGES,
     Media,
@@ -31,6 +35,7 @@ from idunno.formats.members import (
     valid,
 )
 from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, Reader, RowId
+from idunno.inputs.images.links import MISSING, TARGET_BYTES_MAX, Entry, Links
 from idunno.models.columns import listed
 
 MEMBERS_MAX: Final = 1_000_000
@@ -42,6 +47,12 @@ INDEX_BYTES_MAX: Final = 64 * 1024 * 1024
 
 _UTF8: Final = 0x800  # the flag of a zip member whose name is UTF-8
 _METHODS: Final = {9: "deflate64", 12: "bzip2", 14: "LZMA", 93: "zstd", 95: "XZ"}
+_UNIX: Final = (3, 19)  # the systems whose zip members have a file mode: Unix and macOS
+_SCAN_BYTES: Final = 1024**2
+_NOT_IN_RANGE: Final = (
+    "is not in the same split of this large shard: write smaller shards, or archive the files instead of their links, "
+    "as with tar -h --hard-dereference"
+)
 
 
 class OneImage(Reader):
@@ -115,7 +126,14 @@ def only_table(archive: zipfile.ZipFile) -> IO[bytes] | None:
         return None
     if why := _why_unreadable(files[0]):
         raise InvalidArgument(f"{_readable(files[0])} in the zip archive {why}")
+    if _is_link(files[0]):
+        raise InvalidArgument(f"{_readable(files[0])} in the zip archive is a symbolic link: archive the file itself")
     return archive.open(files[0])
+
+
+def _is_link(member: zipfile.ZipInfo) -> bool:
+    """Whether its content is only a path, as `zip -y` and macOS store a symbolic link."""
+    return member.create_system in _UNIX and stat.S_IFMT(member.external_attr >> 16 & 0xFFFF) == stat.S_IFLNK
 
 
 def _readable(member: zipfile.ZipInfo) -> str:
@@ -155,7 +173,27 @@ class ZipArchive(Reader):
             self._file.close()
             raise
         ids: Sequence[RowId] = range(len(names)) if filtered and self._zip.comment == NUMBERED else names
-        self._members = [(ids[place], members[place]) for place in places]
+        targets = self._link_targets()
+        self._members = [(ids[place], targets.get(members[place], members[place])) for place in places]
+
+    def _link_targets(self) -> dict[zipfile.ZipInfo, zipfile.ZipInfo | Bad]:
+        members = self._zip.infolist()
+        if not any(map(_is_link, members)):
+            return {}
+        entries = list(map(self._entry, members))
+        links = Links(entries)
+        found = {members[place]: links.resolve(place) for place, entry in enumerate(entries) if entry.is_link}
+        return {link: target if isinstance(target, Bad) else members[target] for link, target in found.items()}
+
+    def _entry(self, member: zipfile.ZipInfo) -> Entry:
+        if not _is_link(member):
+            return Entry(_readable(member), "folder" if member.is_dir() else "file")
+        if member.file_size > TARGET_BYTES_MAX:
+            return Entry(_readable(member), "symbolic link")
+        path = self._read_member(member, Budget())
+        if isinstance(path, Bad):  # as a file, it gives the same error to each row that needs it
+            return Entry(_readable(member), "file")
+        return Entry(_readable(member), "symbolic link", from_zip(path.content.decode("cp437"), is_utf8=False))
 
     def count(self) -> int:
         return len(self._members)
@@ -164,7 +202,9 @@ class ZipArchive(Reader):
         members = self._members[first:last]
         return Chunk([name for name, _ in members], (self._read_member(member, budget) for _, member in members))
 
-    def _read_member(self, member: zipfile.ZipInfo, budget: Budget) -> EncodedImage | Bad:
+    def _read_member(self, member: zipfile.ZipInfo | Bad, budget: Budget) -> EncodedImage | Bad:
+        if isinstance(member, Bad):
+            return member
         if why := _why_unreadable(member):
             return Bad(why)
         if member.file_size > self._bytes_max:
@@ -182,28 +222,73 @@ class ZipArchive(Reader):
         self._file.close()
 
 
-@dataclass(frozen=True, slots=True)
-class _TarMember:
-    name: str
+class _Stored(NamedTuple):
+    """Where a file's bytes are in a tar archive."""
+
     offset: int
     size: int
+    runs: Sequence[tuple[int, int]] | None  # of a sparse file: the offset and size of each stored run
 
 
-def tar_files(file: IO[bytes] | GzipFile) -> Iterator[tuple[tarfile.TarInfo, int]]:
-    """Each regular member, with the offset of its end. Raises InvalidArgument, tarfile.TarError."""
-    with tarfile.open(fileobj=_bounded(file, "tar archive"), mode="r:") as archive:
+class _TarMember(NamedTuple):
+    name: str
+    content: _Stored | Bad
+
+
+def tar_members(file: IO[bytes] | GzipFile, *, is_range: bool = False) -> Iterator[tuple[tarfile.TarInfo, int]]:
+    """Each member, with the offset of its end. `is_range`: the file is a run of members from an
+    archive, and has no end blocks. Raises InvalidArgument, tarfile.TarError."""
+    bounded, end = _bounded(file, "tar archive"), 0
+    with tarfile.open(fileobj=bounded, mode="r:") as archive:
         for seen, info in enumerate(iter(archive.next, None)):
             archive.members.clear()  # type: ignore[attr-defined] # tarfile keeps them all: 1 GB for a million
             if info.size < 0:
                 raise InvalidArgument("the tar archive has a member of negative size")
             if seen >= MEMBERS_MAX:
                 raise InvalidArgument(f"the archive has more than {MEMBERS_MAX} members: split it")
-            if info.isreg():
-                yield info, archive.offset
-        # tarfile takes a damaged header for the end, and ignores an archive that follows another.
-        is_cut, rest = file.tell() % tarfile.BLOCKSIZE, file.read(2 * tarfile.RECORDSIZE)
-        if is_cut or any(rest[: tarfile.BLOCKSIZE]) or b"ustar" in rest:
-            raise tarfile.ReadError("it has a damaged header, or more members after its end")
+            yield info, (end := archive.offset)
+    if not (is_range and bounded.tell() == end):
+        _check_end(bounded, end)
+
+
+def _check_end(file: IO[bytes], end: int) -> None:
+    """tarfile also takes a damaged header or the file's end for the end of the archive, and ignores
+    an archive that follows. Raises InvalidArgument, tarfile.ReadError."""
+    if file.tell() == end:
+        raise tarfile.ReadError(
+            "it lacks the end blocks, so members may be missing: copy it again, or close its writer"
+        )
+    file.seek(end)  # in a compressed file, this step back may restart it
+    if file.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
+        raise tarfile.ReadError("it has a damaged or incomplete header")
+    while rest := file.read(_SCAN_BYTES):
+        file.seek(file.tell())  # checks the size limit
+        blocks = (rest[at : at + tarfile.BLOCKSIZE] for at in range(0, len(rest), tarfile.BLOCKSIZE))
+        if rest.count(0) < len(rest) and any(map(_begins_archive, blocks)):
+            raise tarfile.ReadError("it has more members after its end: join archives with tar -A, not with cat")
+
+
+def _begins_archive(block: bytes) -> bool:
+    """Other bytes after the end are harmless: old writers leave the rest of their buffer there."""
+    with suppress(tarfile.HeaderError):  # the oldest format has a checksum, but no magic
+        return bool(tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape"))
+    return b"ustar" in block or block.startswith(GZIP)
+
+
+def tar_entry(info: tarfile.TarInfo) -> Entry:
+    if info.islnk() or info.issym():
+        return Entry(info.name, "hard link" if info.islnk() else "symbolic link", info.linkname)
+    return Entry(info.name, "file" if info.isreg() else "folder" if info.isdir() else "other")
+
+
+def _linked_members(entries: Sequence[Entry], stored: Sequence[_Stored], missing: str) -> list[_TarMember]:
+    """In the order of their targets, so that a compressed archive is read only once more."""
+    places = [place for place, entry in enumerate(entries) if entry.is_link]
+    if not places:
+        return []
+    targets = zip(places, map(Links(entries, missing).resolve, places), strict=True)
+    ordered = sorted(targets, key=lambda pair: len(entries) if isinstance(pair[1], Bad) else pair[1])
+    return [_TarMember(entries[link].name, to if isinstance(to, Bad) else stored[to]) for link, to in ordered]
 
 
 class TarArchive(Reader):
@@ -212,30 +297,33 @@ class TarArchive(Reader):
     A .tar.gz is decompressed while it is read. Seeking backwards restarts from its beginning.
     """
 
-    def __init__(self, path: str, *, filtered: bool = False, media: Media = IMAGES) -> None:
+    def __init__(self, path: str, *, filtered: bool = False, media: Media = IMAGES, is_range: bool = False) -> None:
+        """`is_range`: as in `tar_members`."""
         self._bytes_max = media.bytes_max
+        self._last_read: tuple[_Stored, EncodedImage | Bad] | None = None  # several links may need it
         self._raw = open(path, "rb")  # noqa: SIM115 - closed by close()
         try:
-            compressed = self._raw.read(2) == b"\x1f\x8b"
+            compressed = self._raw.read(2) == GZIP
             self._raw.seek(0)
             self._file: IO[bytes] | GzipFile = GzipFile(fileobj=self._raw) if compressed else self._raw
             self._compressed = compressed
-            self._members = self._index(filtered, media)
+            self._members = self._index(filtered, media, is_range)
         except (tarfile.TarError, BadGzipFile, zlib.error, EOFError, OSError, ValueError, OverflowError) as error:
             self._raw.close()
             if isinstance(error, InvalidArgument):
                 raise
             raise InvalidArgument(f"the input is not a tar archive, or it is truncated: {error}") from error
 
-    def _index(self, filtered: bool, media: Media) -> list[_TarMember]:
-        members: list[_TarMember] = []
-        for info, _ in tar_files(self._file):
-            if filtered or wanted(info.name):
-                # The bytes of a sparse member are not contiguous, so it is reported as too large.
-                size = self._bytes_max + 1 if info.issparse() else info.size
-                name = from_tar(info.name) if filtered else valid(info.name)
-                members.append(_TarMember(name, info.offset_data, size))
-        return self._choose(members, media) if filtered else members
+    def _index(self, filtered: bool, media: Media, is_range: bool) -> list[_TarMember]:
+        entries, stored = list[Entry](), list[_Stored]()
+        for info, _ in tar_members(self._file, is_range=is_range):
+            entries.append(tar_entry(info))
+            stored.append(_Stored(info.offset_data, info.size, cast("list[tuple[int, int]] | None", info.sparse)))
+        files = [_TarMember(one.name, at) for one, at in zip(entries, stored, strict=True) if one.kind == "file"]
+        if not filtered:
+            return [_TarMember(valid(name), content) for name, content in files if wanted(name)]
+        links = _linked_members(entries, stored, _NOT_IN_RANGE if is_range else MISSING)
+        return self._choose([_TarMember(from_tar(name), content) for name, content in (*files, *links)], media)
 
     def _choose(self, members: list[_TarMember], media: Media) -> list[_TarMember]:
         places, self.note = choose([member.name for member in members], media)
@@ -246,19 +334,33 @@ class TarArchive(Reader):
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         members = self._members[first:last]
-        return Chunk([m.name for m in members], (self._read_member(m, budget) for m in members))
+        return Chunk([m.name for m in members], (self._read_member(m.content, budget) for m in members))
 
-    def _read_member(self, member: _TarMember, budget: Budget) -> EncodedImage | Bad:
-        if member.size > self._bytes_max:
-            return Bad(f"has {member.size} bytes or is sparse: at most {self._bytes_max} are read")
-        if self._compressed:
-            budget.spend(member.size)
+    def _read_member(self, stored: _Stored | Bad, budget: Budget) -> EncodedImage | Bad:
+        if isinstance(stored, Bad):
+            return stored
+        if stored.size > self._bytes_max:
+            return Bad(f"has {stored.size} bytes: at most {self._bytes_max} are read")
+        if self._compressed or stored.runs is not None:
+            budget.spend(stored.size)
+        if self._last_read is None or self._last_read[0] is not stored:
+            self._last_read = stored, self._read_stored(stored)
+        return self._last_read[1]
+
+    def _read_stored(self, stored: _Stored) -> EncodedImage | Bad:
+        runs = [(0, stored.size)] if stored.runs is None else [(at, size) for at, size in stored.runs if size]
+        pieces, end = [], 0
         try:
-            self._file.seek(member.offset)
-            content = self._file.read(member.size)
+            self._file.seek(stored.offset)
+            for start, size in runs:
+                if not end <= start <= start + size <= stored.size:
+                    return Bad("is a sparse file with a damaged map")
+                pieces += [bytes(start - end), self._file.read(size)]
+                end = start + size
         except (BadGzipFile, zlib.error, EOFError, OSError) as error:
             return Bad(f"cannot be read from the archive: {error}")
-        return EncodedImage(content) if len(content) == member.size else Bad("is truncated")
+        content = b"".join(filter(None, (*pieces, bytes(stored.size - end))))  # a single piece is not copied
+        return EncodedImage(content) if len(content) == stored.size else Bad("is truncated")
 
     def close(self) -> None:
         self._file.close()
@@ -268,9 +370,9 @@ class TarArchive(Reader):
 class Shard(TarArchive):
     """Members of a dataset's WebDataset shard. Its rows' ids begin with the shard's `name`."""
 
-    def __init__(self, path: str, name: str, media: Media) -> None:
+    def __init__(self, path: str, name: str, media: Media, *, is_range: bool = False) -> None:
         self._name = name
-        super().__init__(path, filtered=True, media=in_shards(media))
+        super().__init__(path, filtered=True, media=in_shards(media), is_range=is_range)
 
     def _choose(self, members: list[_TarMember], media: Media) -> list[_TarMember]:
         """The note names no member, so that all splits have the same one."""

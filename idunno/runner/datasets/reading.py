@@ -90,6 +90,12 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
     return opened
 
 
+def _open_shard(path: str, piece: Piece, signature: Signature) -> Shard:
+    """Only the end blocks follow the last byte range, so one that reaches the file's end is cut."""
+    (name, size), text = piece.files[0], piece.span.text if piece.span is not None else None
+    return Shard(path, name, media_of(signature), is_range=text is not None and text.end < size)
+
+
 def _referenced_file(files: Referenced, path: str) -> EncodedImage | Bad:
     if isinstance(place := files.places.get(path, "has no bytes, against the statistics in the table's footer"), str):
         return Bad(place)
@@ -156,13 +162,13 @@ class SplitReader(Layer):
         self.first_row = span.first if span is not None else 0
         if not 0 <= self.rows.start <= self.rows.stop <= count:
             self.close()
-            raise InvalidArgument("it has other rows than the manifest says: score all files again with --all")
+            raise InvalidArgument("it has other rows than the manifest says: score the input into a new output")
 
     def _open(self) -> Reader:
         path, piece, signature, _ = self._arguments
         if piece.kind == "shards":
             is_padding = piece.span is not None and piece.span.first == piece.span.last
-            return FileGroup(path, []) if is_padding else Shard(path, piece.files[0][0], media_of(signature))
+            return FileGroup(path, []) if is_padding else _open_shard(path, piece, signature)
         if piece.kind in GROUPED:
             return FileGroup(path, piece.files, as_text=piece.kind == "documents")
         try:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gzip
+import io
+import tarfile
 
 import pandas as pd
 import pytest
@@ -76,6 +78,24 @@ def test_members_of_shards_are_rows(lake):
     lake.run("size")
     assert len(lake.table()) == 3
     assert "0.tar" in lake.info.note
+
+
+def test_links_are_rows_and_a_cut_shard_fails(lake):
+    with tarfile.open(fileobj=(file := io.BytesIO(shard(range(6)))), mode="a") as archive:
+        for name, kind, target in [("a.png", tarfile.LNKTYPE, "1.png"), ("b.png", tarfile.SYMTYPE, "gone.png")]:
+            link = tarfile.TarInfo(name)
+            link.type, link.linkname = kind, target
+            archive.addfile(link)
+    lake.put("0.tar", file.getvalue())
+    lake.run("grey", batch_size=3)
+    assert outputs(lake) == [*range(6), 1, -1]
+    info = lake.client.infer("grey", lake.input / "0.tar").wait()
+    assert (info.done, info.errors) == (8, 1)
+    lake.put("0.tar", file.getvalue()[:6144])
+    lake.put("1.tar", shard([9]))
+    (failed,) = lake.run("grey", state="failed").failed_files
+    assert "lacks the end blocks" in str(failed)
+    assert outputs(lake) == [*range(6), 1, -1, 9]
 
 
 def test_ordinary_job_takes_a_file_or_a_frame(lake):

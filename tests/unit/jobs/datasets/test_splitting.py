@@ -18,7 +18,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common import record_file
-from idunno.inputs.common.rows import Budget
+from idunno.inputs.common.rows import Bad, Budget
 from idunno.inputs.tensors.feeds import feeds
 from idunno.jobs.datasets.sizing import RowCost, RunCapacity, Sizer
 from idunno.jobs.store import Entry
@@ -77,7 +77,9 @@ def _read(path, piece):
     with closing(SplitReader(path, piece, SIGNATURE, OPTIONS)) as reader:
         for chunk in read_chunks(reader, range(reader.count()), Budget()):
             if piece.kind == "shards":
-                yield from zip(chunk.ids, (row.content for row in chunk.rows), strict=True)
+                yield from zip(
+                    chunk.ids, (row.error if isinstance(row, Bad) else row.content for row in chunk.rows), strict=True
+                )
                 continue
             groups, _ = feeds(chunk, SIGNATURE)
             values = {
