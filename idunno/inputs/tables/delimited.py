@@ -4,9 +4,9 @@ from __future__ import annotations
 import csv
 import re
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import count
+from itertools import chain
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
@@ -16,7 +16,8 @@ from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, Table
 from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.constants import Constant, inserted, with_columns
-from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, LateEscapes, detect_dialect
+from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, detect_dialect
+from idunno.inputs.tables.escapes import AMBIGUOUS, Quoting
 from idunno.inputs.tables.kept import kept_columns, of_text
 from idunno.models.plans import Index
 
@@ -59,7 +60,7 @@ class Delimited(RecordFile):
         at_eof = not file.read(1)
         sample = [decode_sample(line) for line in head]
         detection = detect_dialect(sample, want, at_eof=at_eof)
-        self._escapes = LateEscapes.of(detection.dialect, sample)
+        self._escapes = None if detection.dialect.is_settled(sample) else detection.dialect.escapes()
         self._dialect, self._layout = detection.dialect, detection.layout
         self.note = detection.layout.note
         self._text_columns = [index for i, index in enumerate(self._layout.indices) if want.is_text(i)]
@@ -86,16 +87,10 @@ class Delimited(RecordFile):
     def _may_escape(self, text: bytes) -> bool:
         return self._escapes is not None and BACKSLASH in text and b'\\"' in text
 
-    def _requoted(self, line: bytes, position: int = 0) -> str:
-        """The line at this position of a record, in the quoting of the dialect."""
-        if self._escapes is not None and self._may_escape(line):
-            return self._escapes.doubled(_decode(line), is_open=position > 0)
-        return _decode(line)
-
     def _decode_lines(self, lines: Iterator[bytes]) -> Iterator[str]:
         for line in lines:
             if BACKSLASH in line and self._may_escape(line):
-                raise csv.Error("the line's meaning depends on where its record begins")
+                raise csv.Error("the line's meaning depends on its whole record")
             try:
                 yield str(line, "utf-8")
             except UnicodeDecodeError:
@@ -131,23 +126,42 @@ class Delimited(RecordFile):
         An unclosed quotation mark invalidates its own line, and shifts no other.
         """
         self._saw_non_utf8 = self._saw_suspect = True
-        with suppress(csv.Error):  # usually a record has one line
-            yield next(self._dialect.reader((self._requoted(line),)), [])
-            return
+        if not self._may_escape(line):
+            with suppress(csv.Error):  # usually a record has one line
+                yield next(self._dialect.reader((_decode(line),)), [])
+                return
         pending = deque((line,))
         self._offset -= len(line)
         while pending:
             taken: list[bytes] = []
-            source = self._take_lines(pending, lines, taken)
+            cells = self._record(map(_decode, self._take_lines(pending, lines, taken)))
+            size = 1 if isinstance(cells, _Malformed) else len(taken)
+            if self._escapes is not None and any(map(self._may_escape, taken)):
+                later = () if self._dialect.per_line else self._take_lines(pending, lines, taken)
+                cells, size = self._escaped_record(chain(taken[:], later), taken) or (cells, size)
+            self._has_looked_ahead |= isinstance(cells, _Malformed) or size < len(taken)
+            pending.extendleft(reversed(taken[size:]))
+            self._offset -= sum(map(len, taken[size:]))
             self._saw_non_utf8 = self._saw_suspect = True
-            try:
-                cells = next(self._dialect.reader(map(self._requoted, source, count())), [])
-            except csv.Error as error:
-                self._has_looked_ahead = True
-                pending.extendleft(reversed(taken[1:]))
-                self._offset -= sum(map(len, taken[1:]))
-                cells = _Malformed(str(error).replace(repr(NO_SEP), "the end of the line"))
             yield cells
+
+    def _record(self, lines: Iterable[str]) -> list[str]:
+        try:
+            return next(self._dialect.reader(lines), [])
+        except csv.Error as error:
+            return _Malformed(str(error).replace(repr(NO_SEP), "the end of the line"))
+
+    def _escaped_record(self, source: Iterator[bytes], taken: list[bytes]) -> tuple[list[str], int] | None:
+        """The cells and the line count of the first record, if it has Spark's quoting. `taken`
+        has each line that `source` has given. Raises InvalidArgument."""
+        assert self._escapes is not None
+        verdict = self._escapes.judge(map(_decode, source), self._layout.width)
+        self._has_looked_ahead |= verdict.has_run_out
+        if verdict.quoting is Quoting.BOTH:
+            raise InvalidArgument(f"the record that begins with {decode_sample(taken[0]).strip()[:60]!r} {AMBIGUOUS}")
+        if verdict.quoting is not Quoting.SPARK:
+            return None
+        return self._record([self._escapes.requoted(_decode(b"".join(taken[: verdict.lines])))]), verdict.lines
 
     def _take_lines(self, pending: deque[bytes], lines: Iterator[bytes], taken: list[bytes]) -> Iterator[bytes]:
         """Lines for one record. `self._offset` is where the next one begins."""

@@ -15,6 +15,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import Notation, is_number, may_be_grouped
 from idunno.inputs.common.column_matching import ColumnSpec, is_text_header, is_text_name
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX
+from idunno.inputs.tables.escapes import Escapes, doubled
 from idunno.inputs.tables.layout import SAMPLE_ROWS, Layout, detect_layout, is_blank, text_header_index
 
 NO_SEP: Final = "\uffff"
@@ -59,32 +60,13 @@ class Dialect:
             strict=True,
         )
 
+    def escapes(self) -> Escapes:
+        return Escapes(self.separator, self.reader, spaced=self.spaced)
 
-class LateEscapes:
-    """A translator of Spark's escaped quotation marks, for a file whose sample does not show how it
-    writes them. Each line decides for itself, so that all splits of a file agree."""
-
-    def __init__(self, separator: str) -> None:
-        between = re.escape(separator)
-        record = rf'(?:(?:QUOTED|[^"{between}]*+)(?:{between}|\Z))*+'
-        self._usual = re.compile(record.replace("QUOTED", r'"(?:[^"]++|"")*+"'))
-        self._cell = re.compile(r'"(?:[^"\\]++|\\.)*+(?:"|\Z)')  # it may go on in the next line
-        self._escaped = re.compile(record.replace("QUOTED", self._cell.pattern))
-
-    @staticmethod
-    def of(dialect: Dialect, lines: Sequence[str]) -> LateEscapes | None:
-        """None if the sample has settled the quoting."""
-        doubled = re.compile(rf'""(?<=[^\\"{re.escape(dialect.separator)}]"")')
-        is_settled = dialect.backslash or not dialect.quotes or any(map(doubled.search, lines))
-        return None if is_settled else LateEscapes(dialect.separator)
-
-    def doubled(self, line: str, *, is_open: bool) -> str:
-        """The line in the usual quoting. `is_open`: it begins inside quotation marks."""
-        text = '"' * is_open + line
-        bare = text.rstrip("\r\n")
-        if self._usual.fullmatch(bare) or not self._escaped.fullmatch(bare):  # a path may end in a backslash
-            return line
-        return self._cell.sub(lambda cell: re.sub(r'\\(")|\\(\\)', r"\1\1\2", cell[0]), text)[is_open:]
+    def is_settled(self, lines: Sequence[str]) -> bool:
+        """Whether this sample shows how the file writes a quotation mark in a cell."""
+        pair = re.compile(rf'""(?<=[^\\"{re.escape(self.separator)}]"")')
+        return self.backslash or not self.quotes or any(map(pair.search, lines))
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,10 +117,18 @@ class _Sample:
 
 def _sample(lines: Sequence[str], separator: str, *, at_eof: bool) -> _Sample:
     """The first records, with the quoting under which they parse."""
-    usual = Dialect(separator, spaced=any(f'{separator} "' in line for line in lines))
-    candidates = [replace(usual, backslash=True)] if _has_backslashes(lines) else []
-    for candidate in (*candidates, usual):
-        sample = _parse(lines, candidate, at_eof=at_eof)
+    usual = Dialect(separator)
+    if any(f'{separator} "' in line for line in lines) and not usual.escapes().is_standard(lines):
+        usual = replace(usual, spaced=True)
+    candidates = [(lines, usual)]
+    if _has_backslashes(lines):
+        undecided = usual.escapes().undecided_from(lines, at_eof=at_eof)
+        if undecided is None:
+            candidates.insert(0, (lines, replace(usual, backslash=True)))
+        elif undecided < len(lines):  # as one open cell, the rest would show nothing of the table
+            candidates.insert(0, ([*lines[:undecided], *map(doubled, lines[undecided:])], usual))
+    for text, candidate in candidates:
+        sample = _parse(text, candidate, at_eof=at_eof)
         if not sample.errors:
             return sample
     bare = _parse(lines, replace(usual, quotes=False), at_eof=at_eof)
