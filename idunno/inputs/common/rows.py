@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias
 import numpy.typing as npt
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import join_notes
 from idunno.models.plans import Plan
 
 MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -180,7 +181,16 @@ class Layer(Reader):
     """A reader that changes the chunks of another one."""
 
     def __init__(self, source: Reader) -> None:
-        self.source, self.note = source, source.note
+        self.source, self._note = source, ""
+
+    @property
+    def note(self) -> str:
+        """With that of the source, which may grow while it is read."""
+        return join_notes(*self.source.note.split("; "), *self._note.split("; "))
+
+    @note.setter
+    def note(self, note: str) -> None:
+        self._note = note
 
     def count(self) -> int:
         return self.source.count()

@@ -15,6 +15,7 @@ from itertools import accumulate, pairwise
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.text import join_notes
 from idunno.base.times import python_times
 from idunno.formats.detection import ARROW_STREAM, HEAD_BYTES
 from idunno.formats.parquet_files import ICEBERG_NOTE, check_not_encrypted, is_signed, looks_like_iceberg, open_parquet
@@ -188,6 +189,8 @@ class Columnar(Reader):
                     f"the column {name!r} has a time outside the years 1677 to 2262, which INT96 would turn into "
                     "another: write the file with spark.sql.parquet.outputTimestampType=TIMESTAMP_MICROS"
                 )
+            note = f"the kept column {name} has a time outside the years 1677 to 2262, so it loses any nanoseconds"
+            self.note = self.note if note in self.note else join_notes(self.note, note)
             parquet = open_parquet(self._file, "us", self._parquet.metadata)
             coarse[name] = parquet.read_row_group(number, [name], use_threads=False)[name].combine_chunks()
         for batch in batches_of_group(self._parquet, number, self._columns, self.batch_rows):

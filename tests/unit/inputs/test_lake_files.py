@@ -19,7 +19,8 @@ from idunno.connectors.s3.client.parquet_parts import merge_parquet
 from idunno.connectors.s3.client.text_parts import merge_csv, merge_json_lines
 from idunno.formats.table_parts import parts_of
 from idunno.inputs.common import record_file
-from idunno.inputs.common.rows import Chunk
+from idunno.inputs.common.rows import Budget, Chunk
+from idunno.inputs.formats import open_bytes
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import Signature, TensorSpec
 from tests.support.frames import FRAME, planned, read_all, rows_of
@@ -210,6 +211,15 @@ def test_the_year_9999_is_kept_from_int96(path, step):
     columns = {"x": [1.0] * 3, "y": [2.0] * 3, "until": times}
     path.write_bytes(parquet(columns, use_deprecated_int96_timestamps=True, row_group_size=1))
     assert Chunk.joined(read_all(path, XY, KEEP_ALL, step=step)).kept["until"].to_pylist() == times
+
+
+@pytest.mark.parametrize("model", [XY, XY_FRAME])
+@pytest.mark.parametrize("year", [2026, 9999])
+def test_int96_that_loses_its_nanoseconds_has_a_note(model, year):
+    content = parquet({"x": [1.0], "y": [2.0], "until": [datetime(year, 1, 1)]}, use_deprecated_int96_timestamps=True)
+    with open_bytes(content, "parquet", model, KEEP_ALL) as reader:
+        reader.read(0, 1, Budget())
+        assert reader.note.count("nanoseconds") == (year == 9999)
 
 
 def test_orc_and_vectors_of_spark_are_refused_by_name(path):
