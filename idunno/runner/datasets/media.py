@@ -59,7 +59,8 @@ def _has_only_bytes(split: SplitReader) -> bool:
 
 def shard_layout(request: Inspect) -> Layout | None:
     """The runs of members that begin in the copy, which is a prefix or a window of a shard. Each
-    run is an archive by itself. None: more bytes are needed. Raises InvalidArgument."""
+    run is an archive by itself. None: more bytes are needed, and for a window all.
+    Raises InvalidArgument."""
     size, span, media = request.piece.files[0][1], request.piece.span, in_shards(media_of(request.signature))
     start = span.text.start if span is not None and span.text is not None else 0
     is_cut = start + os.path.getsize(request.path) < size
@@ -71,8 +72,8 @@ def shard_layout(request: Inspect) -> Layout | None:
             for member, member_end in tar_members(file):
                 entry = tar_entry(member)
                 is_row = (entry.kind == "file" or entry.is_link) and is_input(from_tar(entry.name), media)
-                if is_row and entry.is_link and not start and size <= WHOLE_BYTES_MAX:  # its target may be anywhere
-                    return None if is_cut else _undivided(request)
+                if is_row and entry.is_link and size <= WHOLE_BYTES_MAX:  # its target may be anywhere
+                    return None if is_cut or start else _undivided(request)
                 if is_row and rows[-1] and sizes[-1] >= PART_BYTES:
                     rows.append(0)
                     sizes.append(0)

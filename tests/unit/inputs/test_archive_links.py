@@ -122,6 +122,10 @@ def test_links_to_a_replaced_member_mean_what_they_would_on_disk(tmp_path):
     assert job_rows(tmp_path, tar(members))[2:] == [("hard", b"old"), ("soft", b"new"), ("a", b"new")]
 
 
+def test_a_link_in_a_later_window_finds_its_target(tmp_path):
+    assert dataset_rows(tmp_path, tar([*FILES, ("far.png", (HARD, "0.png"))]), 4) == [*FILES, ("far.png", b"0")]
+
+
 def test_a_shard_that_is_too_large_to_copy_has_a_row_for_each_link(tmp_path, monkeypatch):
     monkeypatch.setattr(media, "WHOLE_BYTES_MAX", 0)
     members = [*FILES, ("near.png", (HARD, "19.png")), ("far.png", (HARD, "0.png"))]
