@@ -43,6 +43,7 @@ from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.inputs import Listing, select_inputs
 from idunno.jobs.datasets.pieces import Types
 from idunno.jobs.datasets.planning import Planner
+from idunno.jobs.datasets.reuse import Earlier
 from idunno.jobs.datasets.sizing import RowCost, RunCapacity
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.datasets.stored_plan import pages_of
@@ -233,7 +234,7 @@ def planned(splits, content=b"", output=None):
     last = manifests.Manifest(job="j", input=spec.input, plan="p", model="m" * 66, options={}, types=Types(), cost=cost)
     if content:
         last = measured("decode manifest", lambda: manifests.decode(content, spec.output))
-    plan = measured("Planner", lambda: Planner(spec, inputs, last, output or {}, RunCapacity(100)).plan({}))
+    plan = measured("Planner", lambda: Planner(spec, inputs, last, Earlier(output or {}), RunCapacity(100)).plan({}))
     assert len(plan.splits) == (0 if content else splits)
     measured("store splits", lambda: pages_of(plan.splits))
     content = measured("encode manifest", lambda: manifests.encode(plan.manifest))

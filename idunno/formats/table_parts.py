@@ -99,7 +99,7 @@ def part_names(url: str, sizes: Mapping[str, int]) -> list[str]:
     check_no_log(url, sizes)
     if any("_temporary" in name.split("/") for name in sizes):
         raise NotReady(f"{url} is still being written, or its writer has failed: wait, or delete its folder _temporary")
-    names = [name for name, size in sizes.items() if size and not any(map(_is_hidden, name.split("/")))]
+    names = [name for name, size in sizes.items() if size and not is_hidden(name)]
     if not names:
         raise InvalidArgument(f"{url} has only empty and hidden objects: check the prefix")
     return sorted(names, key=natural_order)
@@ -127,6 +127,11 @@ def text_parts_note(names: Iterable[str]) -> str:
     parts = [name for name in names if re.fullmatch(r"(.*/)?part-\d[^/]*", name)]
     advice = "for a row per line, write Parquet or JSON Lines"
     return f"each .txt file is one row, also {listed(parts)}: {advice}" if parts else ""
+
+
+def is_hidden(name: str) -> bool:
+    """Whether readers of tables skip the file."""
+    return any(map(_is_hidden, name.split("/")))
 
 
 def _is_hidden(segment: str) -> bool:

@@ -18,7 +18,7 @@ from idunno.base.errors import DecodeError
 from idunno.base.latency import Timing
 from idunno.base.structs import message_decoder
 from idunno.jobs.datasets.notes import CountedNotes
-from idunno.jobs.datasets.pieces import Layout, Piece, Scoring, Types
+from idunno.jobs.datasets.pieces import Carry, Layout, Piece, Scoring, Types
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.devices import DeviceUse, Gpu
@@ -134,9 +134,10 @@ class OpenLog(msgspec.Struct, frozen=True, tag="open-log"):
     readers: list[Signature | None] = []  # of the models that read the table
     options: bytes = b""
     change_bytes: int = 0  # if it is an output
-    path: str = ""  # has a Change, files of the log and the ends of parts, one after another
+    path: str = ""  # has a Change and the files, one after another
     files: list[tuple[str, int]] = []  # their names and sizes
     out_path: str = ""
+    reads_footers: bool = False  # the files are the ends of parts, and the result is their Footers
 
 
 class UniteKept(msgspec.Struct, frozen=True, tag="unite_kept"):
@@ -146,6 +147,17 @@ class UniteKept(msgspec.Struct, frozen=True, tag="unite_kept"):
     of_files: list[bytes]
     spec: DatasetSpec
     is_new: bool  # no part has these types yet
+
+
+class Rewrite(msgspec.Struct, frozen=True, tag="rewrite"):
+    """Write a part with rows of an earlier one to `out_path`. It needs no model."""
+
+    path: str  # has any part with new results for the same rows, and then the earlier one
+    new_bytes: int
+    carry: Carry
+    spec: DatasetSpec
+    types: Types
+    out_path: str = ""
 
 
 class Sample(msgspec.Struct, frozen=True, tag="sample"):
@@ -218,6 +230,7 @@ Request: TypeAlias = (
     | Inspect
     | OpenLog
     | UniteKept
+    | Rewrite
     | Sample
     | Direct
     | Continue
@@ -265,6 +278,7 @@ class TaskResult(msgspec.Struct, frozen=True, tag="ran"):
     # The results of the tasks in `more`, up to the first that fails or has too much output.
     more: list[TaskResult] = []
     notes: CountedNotes = []
+    file_rows: list[int | str] = []  # of a group of tables: each one's rows, or why it was left out
 
 
 class Inspected(msgspec.Struct, frozen=True, tag="inspected"):

@@ -60,6 +60,7 @@ from idunno.ipc.control import (
     Replay,
     Request,
     Response,
+    Rewrite,
     Run,
     Sample,
     Settle,
@@ -154,6 +155,10 @@ class ModelRunner:
                     from idunno.runner.datasets.delta.log import open_log
 
                     return open_log(request)
+                case Rewrite():
+                    from idunno.runner.datasets.rewriting import rewrite
+
+                    return rewrite(request)
                 case UniteKept():
                     from idunno.runner.datasets.kept_columns import unite
 

@@ -215,6 +215,7 @@ class Jobs(Base):
         exclude: str | Sequence[str] = (),
         where: str | Sequence[str] = (),
         keep_history: bool = False,
+        check_paths: bool = False,
     ) -> Job:
         """Upload `data` and submit a batch job that runs a model or application on each row.
 
@@ -248,12 +249,12 @@ class Jobs(Base):
         and `escape_formulas` is as in `save_results`. `schema` has the types of input columns and
         outputs: bool, int64, float64, string, date (for inputs), TYPE[] or TYPE[N]. `per_file`
         gives the model each file as a whole. `all` scores every file again, and `retry_errors` the
-        parts with row errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts
+        rows with errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts
         whose inputs are gone. `share_results` allows an output that more users can read than the
         input. `max_errors` fails the run if more of its rows have errors: a count, or a share as
         "0.5%". `include` and `exclude` are glob patterns of files, and `where` has conditions on
         partition keys, as "day>=2026-01-01". `keep_history` leaves the results of earlier model
-        versions.
+        versions. `check_paths` notices changes to the files that the paths in `column` name.
 
         Raises NotFound, NotReady (the model is not deployed, with the reason), InvalidArgument,
         OSError, and with `output` also PermissionDenied and Conflict.
@@ -279,6 +280,7 @@ class Jobs(Base):
             "exclude": exclude,
             "where": where,
             "keep_history": keep_history,
+            "check_paths": check_paths,
         }
         if output is not None:
             if query:

@@ -56,7 +56,10 @@ dataset_options: Final = together(
     ),
     click.option("--per-file", is_flag=True, help="Dataset: give the model each file as a whole."),
     click.option("--all", is_flag=True, help="Dataset: also score the files that have not changed."),
-    click.option("--retry-errors", is_flag=True, help="Dataset: score parts with row errors again."),
+    click.option("--retry-errors", is_flag=True, help="Dataset: score rows with errors again."),
+    click.option(
+        "--check-paths", is_flag=True, help="Dataset: also score parts whose --column names a file that has changed."
+    ),
     click.option(
         "--max-errors", metavar="N|P%", help="Dataset: fail if more new rows have errors. [default: no limit]"
     ),
@@ -170,7 +173,7 @@ def conclude(finished: FinishedRun, began: float) -> None:
     if info.errors:
         text = (
             f"job {info.job}: {info.errors} of {info.done} rows failed: the column `error` says why, and "
-            "--retry-errors scores their parts again"
+            "--retry-errors scores them again"
         )
         if info.errors == info.done:
             raise ModelFailed(text)

@@ -16,7 +16,7 @@ from idunno.client.connection.base import POLL_MARGIN_S, POLL_PAUSE_S, Base, Dea
 from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.datasets.api import START_DATASET, StartDataset
 from idunno.features.tracing.client import join_trace
-from idunno.jobs.datasets.spec import DatasetSpec, option_of_version_8
+from idunno.jobs.datasets.spec import DatasetSpec, newest_option
 from idunno.jobs.urls import canonical, is_dataset_output
 from idunno.models import options
 from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
@@ -96,8 +96,8 @@ def refuse_options(given: Mapping[str, object]) -> None:
 
 async def check_supported(client: Base, spec: DatasetSpec) -> None:
     """Raises Incompatible if a node may drop one of the options."""
-    if option := option_of_version_8(spec):
-        await client._check_upgraded(8, option)
+    if needed := newest_option(spec):
+        await client._check_upgraded(*needed)
 
 
 async def start(client: Base, spec: DatasetSpec) -> JobInfo:

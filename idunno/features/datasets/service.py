@@ -16,7 +16,7 @@ from idunno.jobs import urls
 from idunno.jobs.datasets.outcome import errors_allowed
 from idunno.jobs.datasets.pieces import check_schema, options_of
 from idunno.jobs.datasets.selection import Selection
-from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, option_of_version_8
+from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, newest_option
 from idunno.models import options
 from idunno.scheduler.handlers.jobs import visible
 from idunno.wire.calls import Actor, Call, Empty, Registrar
@@ -51,8 +51,8 @@ class DatasetService:
         Selection(spec)
         roster = (await self._coordinator.read(READ_S)).roster
         roster.require_version(SINCE[SubmitDataset], "a dataset job")
-        if option := option_of_version_8(spec):
-            roster.require_version(8, option)
+        if needed := newest_option(spec):
+            roster.require_version(*needed)
         await self._runs.stores.check(
             actor.name, spec.input.removesuffix("/"), spec.output, share_results=spec.share_results
         )

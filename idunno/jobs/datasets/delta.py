@@ -19,6 +19,7 @@ from idunno.jobs.store import Entry
 
 LOG: Final = "_delta_log/"
 SIDECARS: Final = f"{LOG}_sidecars/"
+LAST_CHECKPOINT: Final = f"{LOG}_last_checkpoint"
 LOG_FILE: Final = re.compile(
     r"_delta_log/(?P<version>[0-9]{20})"
     r"(?P<checkpoint>\.checkpoint(\.[0-9]{10}\.(?P<parts>[0-9]{10})|\.[0-9a-f-]{36})?)?\.(json|parquet)"
@@ -46,6 +47,17 @@ class LiveFile(msgspec.Struct, frozen=True, gc=False):
     partition: list[str | None]  # for each key
     vector: Vector | None
 
+    @property
+    def id(self) -> tuple[str, Vector | None]:
+        return self.path, self.vector
+
+
+class Bundle(msgspec.Struct, frozen=True):
+    """Files that OPTIMIZE has made, and the earlier files whose rows they have, in any order."""
+
+    files: list[LiveFile]
+    sources: list[LiveFile]
+
 
 class Snapshot(msgspec.Struct, frozen=True):
     """The newest version of a table. Only sandboxed processes look inside `schema`."""
@@ -54,6 +66,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     keys: dict[str, str]  # each with its type, as in TypedText
     schema: bytes
     columns: dict[str, bool]  # by a hash of its name, source and type: whether the job reads it
+    table: str = ""  # its id, which a copy keeps
 
 
 class StoredFile(msgspec.Struct, frozen=True, gc=False):
@@ -83,6 +96,9 @@ class DeltaInput(NamedTuple):
     files: dict[str, DataFile]  # by the input's name
     keys: Mapping[str, str] = {}
     columns: Mapping[str, bool] = {}
+    table: str = ""  # as in Snapshot
+    bundles: Sequence[Bundle] = ()  # their sources are the inputs, in place of their files
+    pulled_in: Sequence[str] = ()  # as in Manifest
 
 
 class ColumnHistory(msgspec.Struct, frozen=True):
@@ -100,41 +116,54 @@ class ColumnHistory(msgspec.Struct, frozen=True):
         return ColumnHistory(self.epoch + 1, read, (self.dropped | self.read).difference(columns))
 
 
+class Footer(msgspec.Struct, frozen=True, gc=False):
+    """What the log needs to know of a part."""
+
+    schema: bytes = b""
+    statistics: str = ""  # as JSON
+    needed: int = 0  # if the footer was incomplete: its size
+
+
 class TablePart(msgspec.Struct, frozen=True, gc=False):
-    """A part that an output's table is to have."""
+    """A part that an output's table gets."""
 
     name: str
     size: int
-    rows: int
     partition: dict[str, str | None]
+    statistics: str
 
 
 class Change(msgspec.Struct, frozen=True):
-    """The wanted state of an output's table. Without a job, the table is only checked."""
+    """A commit to an output's table. Without a job, the table is only described."""
 
-    overwrites: bool  # also what other programs have committed
     job: str = ""
     keys: dict[str, str] = {}  # each with its type, as in the manifest
-    parts: list[TablePart] = []
-    untouched: list[str] = []  # parts that are neither added nor removed
+    staying: list[str] = []  # the table's other files are removed
+    added: list[TablePart] = []
+    schemas: list[bytes] = []  # of the added parts
+    parts: list[str] = []  # all whose rows the table will have, also in compacted files
+    wants_checkpoint: bool = False
 
-    def added_to(self, live: Iterable[LiveFile]) -> list[TablePart]:
-        paths = {file.path for file in live}
-        return [part for part in self.parts if part.name not in paths]
+
+class Described(msgspec.Struct, frozen=True):
+    """An output's table."""
+
+    files: list[LiveFile] = []
+    columns: list[str] = []
+    left: int | None = None  # the `state_of` the table that idunno's last commit has left
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """The files that make a Change. Each is empty if it is not needed."""
+    """The files that make a Change. The last two are empty unless it wants a checkpoint."""
 
-    paths: list[str] = []  # of the table's files, if it was only checked
-    entry: bytes = b""
+    entry: bytes
     checkpoint: bytes = b""
+    last_checkpoint: bytes = b""
 
 
-def examples(parts: Iterable[TablePart]) -> list[str]:
-    """The smallest part of each run. All parts of one run have the same columns."""
-    by_size = sorted(parts, key=lambda part: -part.size)
-    return list({"".join(RUN_TAG.findall(part.name)): part.name for part in by_size}.values())
+def state_of(parts: Iterable[str], columns: Iterable[str]) -> int:
+    """A hash of an output's table, which shows whether another program has changed its rows."""
+    return int(short_hash((sorted(parts), sorted(columns))), 16)
 
 
 def short_hash(value: object) -> str:
@@ -178,7 +207,7 @@ def resolve(table: str, path: str) -> tuple[str, str]:
 
 def input_names(snapshot: Snapshot) -> list[str]:
     """Each file's name in KEY=VALUE folders. Its real folders may be random, or have old names."""
-    names = [_folder(snapshot.keys, file.partition) + file.path.rpartition("/")[2] for file in snapshot.files]
+    names = [partition_folder(snapshot.keys, file.partition) + file.path.rpartition("/")[2] for file in snapshot.files]
     counts = Counter(names)
     return [
         f"{name}.{short_hash(file.path)}" if counts[name] > 1 else name
@@ -186,7 +215,7 @@ def input_names(snapshot: Snapshot) -> list[str]:
     ]
 
 
-def _folder(keys: Mapping[str, str], values: Sequence[str | None]) -> str:
+def partition_folder(keys: Mapping[str, str], values: Sequence[str | None]) -> str:
     """Timestamps are spelt as Spark does, and as users write them in `--where`."""
     folder = ""
     for (key, kind), value in zip(keys.items(), values, strict=True):

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple, cast
+from collections.abc import Collection, Mapping, Sequence, Set
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple, cast, get_args
 
 from idunno.base.errors import InvalidArgument, NotReady
+from idunno.base.text import join_notes
 from idunno.formats import commit_markers, members, table_parts
 from idunno.formats.detection import kind_of_name
 from idunno.formats.members import media_of
 from idunno.formats.table_parts import Value
 from idunno.jobs import urls
 from idunno.jobs.datasets.delta import DeltaInput
-from idunno.jobs.datasets.pieces import Kind
+from idunno.jobs.datasets.manifest import Manifest
+from idunno.jobs.datasets.pieces import TABLE_KINDS, Kind
 from idunno.jobs.datasets.selection import Selection
+from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.store import SPECIAL, Entry
 from idunno.models.columns import listed
 from idunno.models.signature import IMAGE, Signature, takes_files, takes_media, takes_text
@@ -23,6 +28,10 @@ _TABLES: Final = ("parquet", "csv", "json", "jsonl")
 _METADATA: Final = re.compile(r"(.*/)?metadata\.(parquet|csv|jsonl)")
 """The table that describes a folder of images or recordings, in Hugging Face's layout."""
 _PACKED: Final = (".parquet", ".arrow", ".tar", ".tar.gz", ".tgz", ".zip")
+_STRAY: Final = re.compile(
+    r"LICENSE|README|NOTICE|Makefile|[A-Z0-9]*SUMS|.*\.(sh|bat|ps1|sha1|sha512|sfv|part|partial|tmp|crdownload|aria2)"
+)
+"""Licences, checksums, scripts and unfinished downloads, which do not show an input's kind."""
 
 
 class Listing(NamedTuple):
@@ -43,6 +52,10 @@ class Inputs(NamedTuple):
     empty: Sequence[str] = ()  # tables of 0 bytes, which are not among the files
     key_types: dict[str, str] | None = None  # once they are settled (keys.py)
     misfits: Mapping[str, str] = {}  # the error of each folder whose value does not fit its key's type
+    listed: Set[str] = frozenset()  # the names of all files that are there, selected or not
+    doubtful: Set[str] = frozenset()  # folders whose missing files may only have been compacted
+    has_media: bool = False  # its tables have a column of media
+    warning: str = ""  # rows may be missing
 
     @property
     def keys(self) -> dict[str, str]:
@@ -60,10 +73,69 @@ def folder_of(name: str) -> str:
     return name[: name.rfind("/") + 1]
 
 
+class FixedKind(NamedTuple):
+    """The kind of input that earlier runs have scored, so that a stray file cannot change it."""
+
+    kind: Kind
+    names: Set[str]  # of their inputs
+    is_described: bool  # they read only the `metadata` tables of folders of media
+
+    def fits(self, name: str, signature: Signature | None, *, has_media_column: bool) -> bool:
+        own, kind = name.rpartition("/")[2], kind_of_name(name)
+        if name in self.names:
+            return True
+        if self.kind == "shards":
+            return kind == "tar"
+        if self.kind == "documents":
+            return own.lower().endswith(".txt")
+        if self.kind == "media":
+            return takes_files(signature) or not name.lower().endswith(_PACKED)
+        if kind is None or table_parts.is_hidden(name):  # parts of Hive and Hadoop have no suffix
+            is_unnamed = not self.kind or "." not in own or table_parts.is_hidden(name)
+            return has_media_column or (is_unnamed and not _is_stray(name))
+        if has_media_column and (kind not in _TABLES or bool(_METADATA.fullmatch(name)) != self.is_described):
+            return kind not in _TABLES
+        return kind == self.kind or (kind, self.kind) == ("json", "jsonl")
+
+
+def fixed_kind(last: Manifest | None, spec: DatasetSpec) -> FixedKind | None:
+    """None if there are no results yet, or if `--column` now says that other files are meant."""
+    if last is None or last.options.get("column") != spec.column:
+        return None
+    names = {file.name for part in last.parts if part.rows > part.row_errors for file in part.inputs}
+    kind = next((one for one in get_args(Kind) if one == last.options.get("input_format")), None)
+    return FixedKind(kind, names, all(map(_METADATA.fullmatch, names))) if names and kind is not None else None
+
+
 def select_inputs(
-    listing: Listing, signature: Signature | None, selection: Selection, *, has_media_column: bool = False
+    listing: Listing,
+    signature: Signature | None,
+    selection: Selection,
+    *,
+    has_media_column: bool = False,
+    fixed: FixedKind | None = None,
 ) -> Inputs:
     """Raises InvalidArgument."""
+    files = _selected(listing, selection)
+    guess = partial(_guessed_inputs, listing, signature, selection, has_media_column)
+    own = [one for one in files if fixed is None or fixed.fits(one.name, signature, has_media_column=has_media_column)]
+    if fixed is not None and 0 < len(own) < len(files):
+        # If the model no longer takes that kind, or no such file is left, all files are considered.
+        with suppress(InvalidArgument):
+            if (inputs := guess(own)).kind == fixed.kind:
+                return _with_skipped(inputs, sorted({file.name for file in files} - {file.name for file in own}))
+    return guess(files)
+
+
+def _with_skipped(inputs: Inputs, names: Sequence[str]) -> Inputs:
+    """Tables of another format may have rows that were meant to be scored."""
+    note = f"skipped files of another kind than earlier runs have scored: {listed(names)}"
+    if inputs.kind in TABLE_KINDS and any(kind_of_name(name) in _TABLES for name in names):
+        return inputs._replace(warning=f"{note} (convert them, or give --exclude)")
+    return inputs._replace(note=join_notes(note, inputs.note))
+
+
+def _selected(listing: Listing, selection: Selection) -> list[Entry]:
     url, is_one = listing.folder, listing.is_one_file
     files = [
         one for one in listing.files if is_one or (members.is_user_file(one.name) and not one.name.endswith("_SUCCESS"))
@@ -78,6 +150,13 @@ def select_inputs(
     files = [file for file in files if selection.takes(file.name)]
     if not files:
         raise InvalidArgument(f"no file in {url} passes --include, --exclude and --where: check them")
+    return files
+
+
+def _guessed_inputs(
+    listing: Listing, signature: Signature | None, selection: Selection, has_media_column: bool, files: list[Entry]
+) -> Inputs:
+    url, is_one, names = listing.folder, listing.is_one_file, {file.name for file in listing.files}
     files, kind, skipped = _packed_media(files, signature, has_media_column)
     empty = {file.name for file in files if not file.size}
     kind, note = _grouped_kind(files, signature, is_one) if kind is None else kind, ""
@@ -91,7 +170,8 @@ def select_inputs(
             f"skipped files that are not .txt: {listed(others)}" if others else "",
         )
     elif not kind:
-        files, note = (files, "") if is_one else _tables(listing, files, selection)
+        files, note, dead = (files, "", ()) if is_one else _tables(listing, files, selection)
+        names.difference_update(dead)
         kind = _table_kind(url, files)
         if listing.may_have_log and kind == "parquet":
             note = "; ".join(filter(None, (note, table_parts.UNCHECKED_LOG)))
@@ -106,7 +186,8 @@ def select_inputs(
     partitions = table_parts.partitions(url, list(examples.values()))
     selection.check_keys(table_parts.folder_values(files[0].name))
     empty.difference_update(file.name for file in files)
-    return Inputs(url, kind, files, dict(zip(examples, partitions, strict=True)), note, empty=sorted(empty))
+    by_folder = dict(zip(examples, partitions, strict=True))
+    return Inputs(url, kind, files, by_folder, note, empty=sorted(empty), listed=names, has_media=has_media_column)
 
 
 def _packed_media(
@@ -127,7 +208,7 @@ def _packed_media(
         annotated = members.in_shards(media)
         shards = [file for file in files if kinds[file] == "tar"]
         has_loose = any(
-            kinds[file] != "tar" and file.name not in ("LICENSE", "README") and members.is_input(file.name, annotated)
+            kinds[file] != "tar" and not _is_stray(file.name) and members.is_input(file.name, annotated)
             for file in files
         )
         if shards and not has_loose:
@@ -163,12 +244,19 @@ def _grouped_kind(files: Sequence[Entry], signature: Signature | None, is_one: b
     return "documents" if are_texts and not is_one and takes_text(signature) else ""
 
 
+def _is_stray(name: str) -> bool:
+    return bool(_STRAY.fullmatch(name.rpartition("/")[2]))
+
+
 def _is_text(file: Entry) -> bool:
     return file.name.lower().endswith(".txt")
 
 
-def _tables(listing: Listing, chosen: Sequence[Entry], selection: Selection) -> tuple[list[Entry], str]:
-    """The parts among the chosen files, and a note. No pattern hides a log or a running write."""
+def _tables(
+    listing: Listing, chosen: Sequence[Entry], selection: Selection
+) -> tuple[list[Entry], str, Collection[str]]:
+    """The parts among the chosen files, a note, and the files that commit markers show to be dead.
+    No pattern hides a log or a running write."""
     url, by_name = listing.folder, {file.name: file for file in listing.files}
     table_parts.check_no_log(url, by_name)
     sizes = {file.name: file.size or int(file.version == SPECIAL) for file in chosen}
@@ -181,10 +269,11 @@ def _tables(listing: Listing, chosen: Sequence[Entry], selection: Selection) -> 
         name: 0 for folder, name in writes.items() if name not in sizes and any(one.startswith(folder) for one in sizes)
     }
     try:
-        names, note = table_parts.live_parts(url, sizes, commit_markers.dead_parts(url, by_name, listing.markers))
+        dead = commit_markers.dead_parts(url, by_name, listing.markers)
+        names, note = table_parts.live_parts(url, sizes, dead)
     except NotReady as error:
         raise InvalidArgument(str(error)) from error
-    return [by_name[name] for name in names], note
+    return [by_name[name] for name in names], note, dead
 
 
 def _table_kind(url: str, files: Sequence[Entry]) -> Kind:

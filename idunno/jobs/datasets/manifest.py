@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import io
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, Literal
 
 import msgspec
@@ -16,9 +16,9 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.jobs import urls
-from idunno.jobs.datasets.delta import LOG_FILE, ColumnHistory
+from idunno.jobs.datasets.delta import LAST_CHECKPOINT, LOG_FILE, Bundle, ColumnHistory
 from idunno.jobs.datasets.notes import Note
-from idunno.jobs.datasets.pieces import Natural, Span, Types
+from idunno.jobs.datasets.pieces import Carry, Natural, Span, Types
 from idunno.jobs.datasets.sizing import RowCost
 from idunno.jobs.datasets.spec import DatasetSpec, Receipt
 from idunno.jobs.store import SPECIAL, STAGED, Entry
@@ -51,6 +51,26 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     partition: dict[str, str | None] | None = None  # for the log of a Delta table
     notes: dict[str, Natural] | None = None  # counts by cause
     is_recent: bool = False  # reports cover it, until a run scores others after a successful one
+    digest: str = ""  # of its bytes, by which a copy of the output is recognised
+    referenced: str = ""  # the state of the files that its rows name (worker/datasets/references.py)
+    file_rows: list[Natural] | None = None  # of each input, in a group of tables
+    widenings: Natural = 0  # as in Manifest, when it was written
+    carry: Carry | None = None  # until the part that it names is gone
+    before: Part | None = None  # while it is pending: a finished part whose results must not be forgotten
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether it only takes rows of an earlier part."""
+        return self.carry is not None and self.carry.ranges is not None
+
+    @property
+    def is_scored(self) -> bool:
+        """Whether the run gives its inputs to the model."""
+        return self.state == "pending" and not self.is_copy
+
+    def rows_by_input(self) -> list[int]:
+        """Of a finished part."""
+        return self.file_rows or ([self.rows] if len(self.inputs) == 1 else [1] * len(self.inputs))
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,6 +85,13 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     first_kept: bytes | None = None  # `types.kept` before it grew; None: the run had the rules of 0.4.0
     cost: RowCost
     delta_columns: ColumnHistory | None = None  # of an input that is a Delta table
+    delta_table: str = ""  # its id
+    input_bundles: list[Bundle] = []  # its compacted files, whose sources have the results
+    pulled_in: list[str] = []  # its folders outside `--where` that the run covers, as rows may have left them
+    output_bundles: list[Bundle] = []  # of an output that is a Delta table: its compacted parts
+    restored_to: int | None = None  # its state after a RESTORE, until the run has committed
+    retired: list[Part] = []  # its latest removed parts, which a RESTORE may bring back
+    widenings: Natural = 0  # how often a kept column has got another type, so that earlier parts are converted
     removed: list[str] = []  # parts that were deleted; a frozen worker may yet write them again
     notes: dict[str, Note] = {}  # an example of each cause that a part names
     parts: list[Part] = []
@@ -72,6 +99,11 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_delta(self) -> bool:
         return self.options.get("format") == "delta"
+
+    @property
+    def compacted(self) -> set[str]:
+        """The parts whose rows are in other files of the table, so that VACUUM may delete them."""
+        return {part.path for bundle in self.output_bundles for part in bundle.sources}
 
     @property
     def options_hash(self) -> str:
@@ -82,7 +114,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 def is_output_name(name: str) -> bool:
     """Whether runs write files of such a name."""
-    return name.rpartition("/")[2] in (MANIFEST, SUCCESS) or bool(_PART_NAME.fullmatch(name) or LOG_FILE.search(name))
+    is_of_log = bool(LOG_FILE.search(name)) or name.endswith(LAST_CHECKPOINT)
+    return name.rpartition("/")[2] in (MANIFEST, SUCCESS) or bool(_PART_NAME.fullmatch(name)) or is_of_log
 
 
 def has_parts(names: Iterable[str]) -> bool:
@@ -126,44 +159,96 @@ def decode(content: bytes, folder: str) -> Manifest:
         lines = msgspec.json.decode(fields.pop("parts", b"null"), type=list[msgspec.Raw])
         parts = [msgspec.json.decode(line, type=Part) for line in lines]
         manifest = replace(msgspec.json.decode(msgspec.json.encode(fields), type=Manifest), parts=parts)
-        for name in (*manifest.removed, *(part.name for part in parts)):
+        records = [*parts, *manifest.retired, *(part.before for part in parts if part.before)]
+        for name in (*manifest.removed, *(part.name for part in records)):
             urls.join(folder, name)
             if not _PART_NAME.fullmatch(name):
                 raise ValueError(f"{name[:200]!r} is not the name of a part")
-        if len({part.name for part in parts if part.inputs}) < len(parts):
-            raise ValueError("a part is listed twice, or without inputs")
+        if len({part.name for part in parts}) < len(parts):
+            raise ValueError("a part is listed twice")
+        if not all(part.inputs and len(part.inputs) == len(part.rows_by_input()) for part in records):
+            raise ValueError("the inputs of a part are missing")
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise InvalidArgument(
-            f"{folder}{MANIFEST} is not a manifest that this version can use ({error}): choose another output, or empty this one"
+            f"{folder}{MANIFEST} is not a manifest that this version can use ({error}): restore it, or choose "
+            "another output"
         ) from error
     return manifest
 
 
+def continuing(manifest: Manifest, last: Manifest) -> Manifest:
+    """A new run's manifest, with all that the last one says about the output."""
+    names = ("parts", "removed", "notes", "output_bundles", "restored_to", "retired", "widenings")
+    return replace(manifest, **{name: getattr(last, name) for name in names})
+
+
 def with_outcomes(manifest: Manifest, outcomes: Outcomes, notes: Mapping[str, Note] | None = None) -> Manifest:
     """The manifest after these tasks. `notes`: of their run, by cause."""
-
-    def updated(part: Part) -> Part:
+    parts: dict[str, Part] = {}
+    for part in manifest.parts:
         if part.task is None:
-            return part
-        outcome = outcomes.get(part.task, part.error)
-        if isinstance(outcome, str):
-            return replace(part, task=None, error=outcome)
-        return replace(
-            part,
-            task=None,
-            error="",
-            state="done",
-            version=outcome.version,
-            rows=outcome.rows,
-            row_errors=outcome.errors,
-            notes=outcome.notes or None,
-            is_recent=True,
-        )
-
+            parts.setdefault(part.name, part)
+        else:
+            parts |= {one.name: one for one in _ended(part, outcomes.get(part.task, part.error))}
     is_fixed = manifest.is_fixed or any(isinstance(outcome, Receipt) for outcome in outcomes.values())
-    parts, known = [updated(part) for part in manifest.parts], {**manifest.notes, **(notes or {})}
-    named = {cause: known[cause] for part in parts for cause in part.notes or () if cause in known}
-    return replace(manifest, is_fixed=is_fixed, notes=named, parts=parts)
+    known = {**manifest.notes, **(notes or {})}
+    named = {cause: known[cause] for part in parts.values() for cause in part.notes or () if cause in known}
+    return replace(manifest, is_fixed=is_fixed, notes=named, parts=list(parts.values()))
+
+
+def _ended(part: Part, outcome: Receipt | str) -> Iterator[Part]:
+    """The part after its task, and one for each file that its group has left out."""
+    if isinstance(outcome, str):
+        yield replace(part, task=None, error=outcome)
+        return
+    is_copy = part.is_copy
+    carry = part.carry if part.carry and part.carry.part != part.name else None
+    part = replace(
+        part,
+        task=None,
+        error="",
+        state="done",
+        version=outcome.version,
+        digest=outcome.digest,
+        carry=carry,
+        before=None,
+    )
+    if is_copy:
+        yield replace(part, row_errors=outcome.copied_errors)
+        return
+    if outcome.file_rows:
+        found = list(zip(part.inputs, outcome.file_rows, strict=True))
+        yield from (failed_part(part, file, error) for file, error in found if isinstance(error, str))
+        counted = {file: rows for file, rows in found if isinstance(rows, int)}
+        part = replace(part, inputs=list(counted), file_rows=list(counted.values()))
+    yield replace(
+        part,
+        rows=outcome.rows,
+        row_errors=outcome.errors,
+        notes=outcome.notes or None,
+        referenced=outcome.referenced,
+        is_recent=True,
+    )
+
+
+def failed_part(group: Part, file: Entry, error: str) -> Part:
+    """The record of a group's file that has failed by itself. No file has its name."""
+    name = part_name(f"{file.name}.failed", 0, group.name.rpartition(".")[2])
+    return Part(name, "pending", [file], group.model, group.options, error=error)
+
+
+def without_unfinished_copies(manifest: Manifest, output: Mapping[str, Entry]) -> Manifest:
+    """The manifest in which finished parts stand again for those that were to take their rows."""
+    parts, removed = {part.name: part for part in manifest.parts}, list(manifest.removed)
+    for part in manifest.parts:
+        if (before := part.before) is None or part.state != "pending":
+            continue
+        if before.name != part.name:
+            removed.append(parts.pop(part.name).name)
+        elif part.carry and part.name in output and output[part.name].version != before.version:
+            before = replace(before, version=output[part.name].version, digest="")  # only the receipt was lost
+        parts[before.name] = before
+    return replace(manifest, parts=list(parts.values()), removed=removed)
 
 
 def none_recent(manifest: Manifest) -> Manifest:
@@ -171,8 +256,10 @@ def none_recent(manifest: Manifest) -> Manifest:
 
 
 def all_pending(manifest: Manifest) -> Manifest:
+    """The manifest without the results of its own model. Those of earlier ones stay."""
     parts = with_outcomes(manifest, {}).parts
-    return replace(manifest, parts=[replace(part, state="pending") if part.state == "done" else part for part in parts])
+    wrong = {part.name for part in parts if part.state == "done" and part.model == manifest.model}
+    return replace(manifest, parts=[replace(part, state="pending") if part.name in wrong else part for part in parts])
 
 
 def check_owns(manifest: Manifest | None, folder: str, files: Iterable[Entry]) -> None:

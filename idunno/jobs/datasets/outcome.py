@@ -6,7 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from fractions import Fraction
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Final, TypeVar
 
 import msgspec
@@ -43,14 +43,15 @@ def first_of(items: Iterable[T]) -> list[T]:
 
 
 def verified(manifest: Manifest, output: Mapping[str, Entry]) -> Manifest:
-    """Parts that differ from their record become pending."""
+    """Parts that differ from their record become pending. The next run finds out what they are."""
+    compacted = manifest.compacted
 
     def checked(part: Part) -> Part:
-        if part.state != "done" or (part.name in output and output[part.name].version == part.version):
+        is_intact = part.name in output and output[part.name].version == part.version
+        if part.state != "done" or is_intact or part.name in compacted:
             return part
-        return replace(
-            part, state="pending", error=f"its part {part.name} was replaced or deleted during the run: run again"
-        )
+        error = f"its part {part.name} was replaced or deleted during the run: run again"
+        return replace(part, state="pending", error=error, carry=None, before=part)
 
     return replace(manifest, parts=[checked(part) for part in manifest.parts])
 
@@ -63,14 +64,31 @@ def failed_files(manifest: Manifest) -> dict[str, str]:
 
 def obsolete_parts(manifest: Manifest, selection: Selection, *, delete: bool) -> list[Part]:
     """`delete`: also those whose inputs are gone. Partitions outside `--where` stay."""
-    obsolete = (part for part in manifest.parts if (delete if part.is_orphan else part.state == "superseded"))
-    return [part for part in obsolete if selection.reaches(part)]
+    copied = {part.carry.part for part in manifest.parts if part.carry}
+
+    def is_obsolete(part: Part) -> bool:
+        if part.state == "superseded" and part.name in copied:
+            return True
+        return (delete if part.is_orphan else part.state == "superseded") and selection.reaches(part)
+
+    return list(filter(is_obsolete, manifest.parts))
 
 
 def without(manifest: Manifest, deleted: Collection[Part]) -> Manifest:
     names = dict.fromkeys(part.name for part in deleted)
     parts = [part for part in manifest.parts if part.name not in names]
+    parts = [replace(part, carry=None) if part.carry and part.carry.part in names else part for part in parts]
     return replace(manifest, parts=parts, removed=[*manifest.removed, *names][-REMOVED_MAX:])
+
+
+def retiring(manifest: Manifest, removed: Iterable[Part]) -> Manifest:
+    """The manifest that remembers these parts of a Delta output. The oldest are forgotten once they
+    have more inputs than the present ones."""
+    room = max(REMOVED_MAX, sum(len(part.inputs) for part in manifest.parts))
+    finished = (replace(part, state="done", carry=None) for part in removed if part.version)
+    newest_first = [*finished, *manifest.retired]
+    totals = accumulate(len(part.inputs) for part in newest_first)
+    return replace(manifest, retired=[part for part, total in zip(newest_first, totals, strict=True) if total <= room])
 
 
 def _recent(manifest: Manifest) -> list[Part]:
@@ -94,13 +112,13 @@ def excess_errors(manifest: Manifest, spec: DatasetSpec) -> str:
     if spec.max_errors is None or errors <= errors_allowed(spec.max_errors, rows):
         return ""
     return (
-        f"{errors:,} of {rows:,} new rows failed, but --max-errors is {spec.max_errors}: correct or remove their "
+        f"{errors:,} of {rows:,} new rows failed, but --max-errors is {spec.max_errors}: correct their "
         "files, score them again with --retry-errors, or raise the limit"
     )
 
 
 def with_notes(report: DatasetReport, manifest: Manifest, spec: DatasetSpec) -> DatasetReport:
-    """The report with the notes and row errors of the recent parts."""
+    """The report of a plan, with the notes and row errors of the recent parts."""
     known = manifest.notes | {ROW_ERRORS: Note("0 rows failed", is_warning=spec.max_errors is None)}
     found, left_out = defaultdict[str, list[tuple[Part, int]]](list), cause_of(LEFT_OUT.text)
     for part in _recent(manifest):
@@ -109,7 +127,7 @@ def with_notes(report: DatasetReport, manifest: Manifest, spec: DatasetSpec) -> 
         for cause, count in (part.notes or {}).items():
             found[cause if cause in known else left_out].append((part, count))
     notes = [_summed(cause, known.get(cause, LEFT_OUT), counts) for cause, counts in found.items()]
-    notes.sort(key=lambda note: (not note.is_warning, -note.files))
+    notes = [*report.notes, *sorted(notes, key=lambda note: (not note.is_warning, -note.files))]
     return replace(report, row_errors=sum(count for _, count in found[ROW_ERRORS]), notes=first_of(notes))
 
 
@@ -128,12 +146,12 @@ def _summed(cause: str, note: Note, counts: list[tuple[Part, int]]) -> DatasetNo
     )
 
 
-def report_of(planned: DatasetReport, failed: Mapping[str, str], deleted: Collection[Entry]) -> DatasetReport:
+def report_of(planned: DatasetReport, failed: Mapping[str, str], deleted: Collection[str]) -> DatasetReport:
     return replace(
         planned,
         scored=max(0, planned.scored + planned.failed - len(failed)),
         failed=len(failed),
         failed_files=first_of(FailedFile(*pair) for pair in failed.items()),
         deleted=len(deleted),
-        deleted_parts=first_of(file.name for file in deleted),
+        deleted_parts=first_of(deleted),
     )

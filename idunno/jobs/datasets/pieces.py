@@ -59,6 +59,7 @@ class Referenced(msgspec.Struct, frozen=True):
 
     path: str
     places: dict[str, Place | str]  # by the path in a cell; a string is the error of its rows
+    versions: str = ""  # as in Part.referenced
 
 
 class Piece(msgspec.Struct, frozen=True):
@@ -99,6 +100,16 @@ class Types(msgspec.Struct, frozen=True, omit_defaults=True):
             readers=(*readers, *self.readers[len(readers) :]),
             has_header=self.has_header if last.has_header is None else last.has_header,
         )
+
+
+class Carry(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The rows that a new part takes from an earlier one. With `ranges`, nothing is scored.
+    Without, a row keeps its earlier result if it has one; with `prefers_new`, only if it gets no
+    new one."""
+
+    part: str
+    ranges: list[tuple[Natural, Natural]] | None = None
+    prefers_new: bool = False
 
 
 class Scoring(msgspec.Struct, frozen=True):

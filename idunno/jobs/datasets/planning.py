@@ -4,22 +4,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import count, islice, pairwise
-from typing import Any, Final, NamedTuple
+from itertools import islice
+from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.formats.table_parts import TypedText, Value
-from idunno.jobs.datasets.delta import RUN_TAG
 from idunno.jobs.datasets.inputs import Inputs, folder_of
-from idunno.jobs.datasets.keys import folded
 from idunno.jobs.datasets.manifest import Manifest, Part, part_name
 from idunno.jobs.datasets.outcome import first_of, obsolete_parts
-from idunno.jobs.datasets.pieces import GROUPED, Layout, Span
+from idunno.jobs.datasets.pieces import GROUPED, TABLE_KINDS, Layout, Span
+from idunno.jobs.datasets.reuse import EMPTIED, Earlier, Reuse, stem_of
 from idunno.jobs.datasets.selection import Selection
-from idunno.jobs.datasets.sizing import RunCapacity, Sizer
+from idunno.jobs.datasets.sizing import SMALL_TABLE_BYTES, RunCapacity, Sizer
 from idunno.jobs.datasets.spec import DatasetReport, DatasetSpec, FailedFile
 from idunno.jobs.datasets.stored_plan import Split
 from idunno.jobs.store import ABSENT, Entry
@@ -27,7 +24,8 @@ from idunno.jobs.store import ABSENT, Entry
 SPLITS_MAX: Final = 500_000
 CHECKED_ROWS: Final = 64
 """Enough for the check whether rows interact."""
-EMPTIED: Final = "it is empty now, so its earlier results were kept: restore it, or delete it or its parts"
+MANY_TABLES: Final = 100
+"""A run with more small tables groups them. Fewer cost about a second with a part for each."""
 
 
 class RunPlan(NamedTuple):
@@ -39,8 +37,22 @@ class RunPlan(NamedTuple):
 
     def part_to_check(self) -> str:
         """The first part with enough rows to show whether they interact, or else the largest."""
-        readable = [split for split in self.splits if not split.error]
+        readable = [split for split in self.splits if not split.error and not split.is_copy]
         return max(readable, key=lambda split: min(split.rows, CHECKED_ROWS)).part if readable else ""
+
+
+def reuse_of(spec: DatasetSpec, inputs: Inputs, manifest: Manifest, earlier: Earlier) -> Reuse:
+    """A compacted file of a Delta output goes as a whole. The other parts in it then need their own
+    files again, and are scored if VACUUM has deleted those."""
+    bundles = [{part.path for part in bundle.sources} for bundle in manifest.output_bundles]
+    unbundled: set[str] = set()
+    while True:
+        reuse = Reuse(spec, inputs, manifest, earlier, unbundled)
+        staying = reuse.staying_names() if bundles else set()
+        broken = {name for bundle in bundles if not bundle <= staying for name in bundle}
+        if broken <= unbundled:
+            return reuse
+        unbundled = unbundled | broken
 
 
 class Planner:
@@ -48,22 +60,13 @@ class Planner:
     caller opens the files in `to_divide`, and then calls `plan`."""
 
     def __init__(
-        self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, output: Mapping[str, Entry], capacity: RunCapacity
+        self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, earlier: Earlier, capacity: RunCapacity
     ) -> None:
-        self._spec, self._inputs, self._manifest, self._output = spec, inputs, manifest, output
-        self._recipe = manifest.model, manifest.options_hash
-        self._files = {file.name: file for file in inputs.files}
-        self._keys = inputs.keys if manifest.is_delta else {}
+        self._spec, self._inputs, self._manifest, self._earlier = spec, inputs, manifest, earlier
         self._is_grouped = inputs.kind in GROUPED
-        self.dropped: set[str] = set()
-        """Inputs that are gone from groups which are written again. That deletes their rows."""
-        self._had_rows = {one.inputs[0].name: one.rows for one in manifest.parts if one.rows and one.name in output}
-        self._emptied = self._had_rows.keys() & inputs.empty
-        recorded = [part for part in manifest.parts if part.state != "superseded"]
-        self._reused = list(self._reused_groups(recorded) if self._is_grouped else self._reused_tables(recorded))
-        covered = {file.name for part in self._reused for file in part.inputs}
-        self._new = [file for file in inputs.files if file.name not in covered]
-        rows = sum(self._rows(part.inputs, part.span) for part in self._reused if part.state == "pending")
+        self._reuse = reuse_of(spec, inputs, manifest, earlier)
+        self._maker, self.dropped, self._new = self._reuse.maker, self._reuse.dropped, self._reuse.new_files()
+        rows = sum(self._rows(part.inputs, part.span) for part in self._reuse.parts if part.is_scored)
         self._new_rows = self._rows(self._new)
         self._sizer = Sizer(manifest.cost, rows + self._new_rows, capacity, spec.batch_size)
         self.expected_splits = (rows + self._new_rows) // self._sizer.rows
@@ -71,84 +74,22 @@ class Planner:
         has_footer = inputs.kind == "parquet"
         self.to_divide = [file for file, later in tables if self._sizer.divides(file, later, has_footer=has_footer)]
 
-    def to_score(self) -> list[Entry]:
-        """The files that lack current results."""
-        again = (file for part in self._reused if part.state == "pending" for file in part.inputs)
-        return [*self._new, *dict.fromkeys(again)]
-
     def plan(self, layouts: Mapping[str, Layout | str]) -> RunPlan:
         """`layouts`: of each file in `to_divide`, or why it has none. Raises InvalidArgument."""
         new = self._new_groups() if self._is_grouped else self._new_tables(layouts)
-        parts = {part.name: part for part in (*self._reused, *islice(new, SPLITS_MAX + 1))}
+        parts = {part.name: part for part in (*self._reuse.parts, *islice(new, SPLITS_MAX + 1))}
         if len(parts) > SPLITS_MAX:
             raise InvalidArgument(
                 f"the input needs more than {SPLITS_MAX:,} parts: score its folders one by one, or raise --batch-size"
             )
         # What has failed before goes last, so that it cannot end the run before the rest is tried.
-        failed = {_stem(part.name) for part in self._manifest.parts if part.error}
-        pending = sorted(
-            (part for part in parts.values() if part.state == "pending"), key=lambda part: _stem(part.name) in failed
-        )
+        failed = {stem_of(part.name) for part in self._manifest.parts if part.error}
+        pending = [part for part in parts.values() if part.state == "pending"]
+        pending.sort(key=lambda part: stem_of(part.name) in failed)
         parts |= {part.name: replace(part, task=task) for task, part in enumerate(pending)}
-        others = [self._left_over(part) for part in self._manifest.parts if part.name not in parts]
         removed = [name for name in self._manifest.removed if name not in parts]
-        manifest = replace(self._manifest, parts=[*parts.values(), *others], removed=removed)
+        manifest = replace(self._manifest, parts=[*parts.values(), *self._reuse.left_over(parts)], removed=removed)
         return RunPlan(manifest, self._splits(pending), self._report(manifest, pending))
-
-    def _pending(self, name: str, inputs: list[Entry], span: Span | None = None, error: str = "") -> Part:
-        rows, partition = self._had_rows.get(inputs[0].name, 0), None
-        if self._manifest.is_delta:
-            first, _, number = _stem(name).rpartition(".")
-            name = f"{first}.run-{self._manifest.plan}.{number}.parquet"
-            partition = {key: _text(self._inputs.partitions[folder_of(inputs[0].name)][key]) for key in self._keys}
-        return Part(name, "pending", inputs, *self._recipe, span, rows=rows, error=error, partition=partition)
-
-    def _is_current(self, part: Part) -> bool:
-        if self._spec.all or (self._spec.retry_errors and part.row_errors) or part.state != "done":
-            return False
-        is_intact = part.name in self._output and self._output[part.name].version == part.version
-        return is_intact and self._has_recipe(part)
-
-    def _has_recipe(self, part: Part) -> bool:
-        """`check_history` has made sure that the parts of other versions fit beside new ones."""
-        return self._spec.keep_history or (part.model, part.options) == self._recipe
-
-    def _reused_tables(self, recorded: Iterable[Part]) -> Iterator[Part]:
-        """Another model or other options need other splits."""
-        by_file: dict[str, list[Part]] = defaultdict(list)
-        for part in () if self._spec.all else recorded:
-            if part.inputs == [self._files.get(part.inputs[0].name)] and self._has_recipe(part):
-                by_file[part.inputs[0].name].append(part)
-        for parts in by_file.values():
-            if _are_consecutive([part.span for part in parts]) and not all(part.error for part in parts):
-                for part in parts:
-                    yield (
-                        replace(part, is_orphan=False)
-                        if self._is_current(part)
-                        else self._pending(part.name, part.inputs, part.span)
-                    )
-
-    def _reused_groups(self, recorded: Iterable[Part]) -> Iterator[Part]:
-        unclaimed = dict(self._files)
-        for part in recorded:
-            present = [unclaimed.pop(file.name) for file in part.inputs if file.name in unclaimed]
-            if not present:
-                continue
-            gone = {file.name for file in part.inputs if file.name not in self._files}
-            is_same = present == [file for file in part.inputs if self._spec.delete or file.name not in gone]
-            has_results = part.name in self._output or (self._manifest.is_delta and part.rows)  # under an older name
-            if is_same and self._is_current(part):
-                yield replace(part, is_orphan=False)
-            elif has_results and (emptied := _emptied(part.inputs, present)):
-                yield self._pending(part.name, part.inputs, error=f"{min(emptied)}: {EMPTIED}")
-            elif gone and not self._spec.delete and has_results:
-                raise InvalidArgument(
-                    f"{part.name} must be scored again, and would lose the row of {min(gone)}, which is gone: move "
-                    "that part elsewhere to keep it, or leave out --no-delete"
-                )
-            else:
-                self.dropped |= gone
-                yield self._pending(f"{_stem(part.name)}.{self._spec.format}", present)
 
     def _with_later_rows(self) -> Iterator[tuple[Entry, int]]:
         """Each new table, with the estimated rows of those after it."""
@@ -158,35 +99,37 @@ class Planner:
             yield file, later
 
     def _new_tables(self, layouts: Mapping[str, Layout | str]) -> Iterator[Part]:
+        groups = [group for files in _by_folder(self._small_tables()) for group in self._sizer.table_groups(files)]
+        grouped = {file for group in groups if len(group) > 1 for file in group}
         for file, later in self._with_later_rows():
+            if file in grouped:
+                continue
             layout = layouts.get(file.name, "")
             if isinstance(layout, str):
-                yield self._pending(part_name(file.name, 0, self._spec.format), [file], error=layout)
+                yield self._maker.pending(part_name(file.name, 0, self._spec.format), [file], error=layout)
                 continue
             for number, span in enumerate(self._sizer.spans(layout, later)):
-                yield self._pending(part_name(file.name, number, self._spec.format), [file], span)
+                yield self._maker.pending(part_name(file.name, number, self._spec.format), [file], span)
+        yield from (self._maker.pending(self._maker.group_name(group[0]), group) for group in groups if len(group) > 1)
+
+    def _small_tables(self) -> list[Entry]:
+        """The new tables that may share a split. One that has failed stays alone."""
+        inputs = self._inputs
+        if not self._earlier.can_copy or self._spec.per_file or inputs.has_media or inputs.kind not in TABLE_KINDS:
+            return []
+        alone = {file.name for part in self._manifest.parts if part.error for file in part.inputs}
+        alone |= {file.name for file in self.to_divide}
+        alone |= {name for name, file in inputs.delta.files.items() if file.vector} if inputs.delta else set()
+        small = [file for file in self._new if file.size <= SMALL_TABLE_BYTES and file.name not in alone]
+        small = [file for file in small if folder_of(file.name) not in inputs.misfits]
+        return small if len(small) > MANY_TABLES else []
 
     def _new_groups(self) -> Iterator[Part]:
-        """An old group may still be named after a file that has left it, and now comes back."""
-        taken = {_stem(part.name) for part in self._manifest.parts}
-        by_folder: dict[str, list[Entry]] = defaultdict(list)
-        for file in self._new:
-            by_folder[folder_of(file.name)].append(file)
         later = self._new_rows
-        for files in by_folder.values():
+        for files in _by_folder(self._new):
             later -= len(files)
             for group in self._sizer.groups(files, later):
-                names = (part_name(group[0].name, number, self._spec.format) for number in count())
-                name = next(name for name in names if _stem(name) not in taken)
-                taken.add(_stem(name))
-                yield self._pending(name, group)
-
-    def _left_over(self, part: Part) -> Part:
-        if any(file.name in self._files for file in part.inputs):
-            return replace(part, state="superseded", is_orphan=False)
-        if part.inputs[0].name in self._emptied:
-            return replace(part, state="pending", error=EMPTIED, is_orphan=False)
-        return replace(part, is_orphan=True)
+                yield self._maker.pending(self._maker.group_name(group[0]), group)
 
     def _rows(self, files: Sequence[Entry], span: Span | None = None) -> int:
         if span is not None:
@@ -194,93 +137,67 @@ class Planner:
         return len(files) if self._is_grouped else sum(map(self._manifest.cost.rows_of, files))
 
     def _splits(self, pending: Sequence[Part]) -> list[Split]:
-        table = self._inputs.delta
-        last_of_file = {part.inputs[0].name: part for part in pending}
-        return [
-            Split(
-                part=part.name,
-                replaces=self._output[part.name].version if part.name in self._output else ABSENT,
-                inputs=part.inputs,
-                span=part.span,
-                partition=self._inputs.partitions[folder_of(part.inputs[0].name)],
-                files=len(part.inputs) if last_of_file[part.inputs[0].name] is part else 0,
-                rows=self._rows(part.inputs, part.span),
-                error=self._inputs.misfits.get(folder_of(part.inputs[0].name), part.error),
-                delta_files={file.name: table.files[file.name] for file in part.inputs} if table else {},
-                had_rows=last_of_file[part.inputs[0].name] is part and self._must_have_rows(part),
-            )
-            for part in pending
-        ]
+        last_of_file = {part.inputs[0].name: part for part in pending if part.is_scored}
+        reproduced = self._reproduced() if self._inputs.has_media else set()
+        return [self._split(part, last_of_file.get(part.inputs[0].name) is part, reproduced) for part in pending]
 
-    def _must_have_rows(self, last: Part) -> bool:
-        """Whether a file's last part may turn out to be its only one, and empty, although the file
-        has results. A table with a log loses rows on purpose."""
-        return bool(last.rows) and not (last.span and last.span.last) and self._inputs.delta is None
+    def _split(self, part: Part, is_last: bool, reproduced: set[str]) -> Split:
+        """`is_last`: of its file."""
+        output, table, first = self._earlier.output, self._inputs.delta, part.inputs[0].name
+        replaces = output[part.name].version if part.name in output else ABSENT
+        if part.is_copy:
+            return Split(
+                part=part.name, replaces=replaces, inputs=[], span=None, partition={}, files=0, rows=0, carry=part.carry
+            )
+        # A table with a log loses rows on purpose.
+        may_be_emptied = is_last and table is None and not (part.span and part.span.last)
+        is_table_group = len(part.inputs) > 1 and not self._is_grouped
+        filled = [at for at, file in enumerate(part.inputs) if file.name in self._maker.had_rows]
+        return Split(
+            part=part.name,
+            replaces=replaces,
+            inputs=part.inputs,
+            span=part.span,
+            partition=self._inputs.partitions[folder_of(first)],
+            files=len(part.inputs) if is_last else 0,
+            rows=self._rows(part.inputs, part.span),
+            error=self._inputs.misfits.get(folder_of(first), part.error),
+            delta_files={file.name: table.files[file.name] for file in part.inputs} if table else {},
+            had_rows=may_be_emptied and bool(part.rows) and not is_table_group,
+            filled=filled if may_be_emptied and is_table_group else [],
+            carry=part.carry,
+            unread_max=part.row_errors if first in reproduced and not part.carry else None,
+        )
+
+    def _reproduced(self) -> set[str]:
+        """The tables whose results must not turn into errors if the files that they name have
+        expired: all with `--no-delete`, or else those that have no reason for other results."""
+        if not self._spec.delete:
+            return set(self._maker.had_rows)
+        recipe, files = (self._manifest.model, self._manifest.options_hash), set(self._inputs.files)
+        same = (part for part in self._manifest.parts if part.version and (part.model, part.options) == recipe)
+        there = (part for part in same if self._earlier.has_rows(part) and part.inputs[0] in files)
+        return set() if self._spec.all else {part.inputs[0].name for part in there}
 
     def _report(self, manifest: Manifest, pending: Sequence[Part]) -> DatasetReport:
-        scored = dict.fromkeys(file.name for part in pending for file in part.inputs)
-        obsolete = obsolete_parts(manifest, Selection(self._spec), delete=self._spec.delete)
-        names = (*manifest.removed, *(part.name for part in obsolete))
-        deleted = [name for name in names if name in self._output]
+        emptied, output = self._reuse.emptied, self._earlier.output
+        scored = dict.fromkeys(file.name for part in pending if part.is_scored for file in part.inputs)
+        obsolete = obsolete_parts(manifest, Selection(self._spec, manifest.pulled_in), delete=self._spec.delete)
+        deleted = [name for name in manifest.removed if name in output]
+        deleted += [part.name for part in obsolete if self._earlier.has_rows(part)]
         return DatasetReport(
             scored=len(scored),
-            unchanged=len(self._files) - len(scored),
-            failed=len(self._emptied),
-            failed_files=first_of(FailedFile(name, EMPTIED) for name in sorted(self._emptied)),
+            unchanged=len(self._inputs.files) - len(scored),
+            failed=len(emptied),
+            failed_files=first_of(FailedFile(name, EMPTIED) for name in sorted(emptied)),
             deleted=len(deleted),
             scored_files=first_of(scored) if self._spec.dry_run else [],
             deleted_parts=first_of(deleted),
         )
 
 
-def changed_options(before: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
-    """The options that keep earlier parts from staying beside new ones. Types that only the model
-    sees may change, as many errors advise."""
-    before, now = _of_table(before), _of_table(now)
-    return sorted(name for name in before | now if before.get(name) != now.get(name))
-
-
-def _of_table(options: Mapping[str, Any]) -> dict[str, Any]:
-    shown = {**options, "delta_columns": None}
-    match options:
-        case {"hive_keys": list(typed), "schema": dict(schema), "keep": list(keep), "keep_all": keep_all}:
-            keys = sorted(str(key).rpartition(": ")[0] for key in typed)
-            kept = {folded(str(name)) for name in (schema if keep_all else keep) if name not in keys}
-            shown["schema"] = {name: kind for name, kind in schema.items() if folded(name) in kept}
-            shown["hive_keys"] = typed if options.get("format") == "delta" else keys
-    return shown
-
-
-def check_history(spec: DatasetSpec, last: Manifest, manifest: Manifest) -> str:
-    """A note on the parts that `--where` leaves alone. Raises InvalidArgument if those, or the ones
-    that `--keep-history` leaves, would not form one table with this run's."""
-    selection, done = Selection(spec), [part for part in last.parts if part.state == "done"]
-    outside = sum(not selection.reaches(part) for part in done)
-    if outside or (done and spec.keep_history and not spec.all):
-        advice = f"choose another output, or score everything again with --all{', without --where' if outside else ''}"
-        if changed := changed_options(last.options, manifest.options):
-            raise InvalidArgument(f"the earlier results were made with other options ({', '.join(changed)}): {advice}")
-        if msgspec.json.encode(last.types.outputs) != msgspec.json.encode(manifest.types.outputs):
-            raise InvalidArgument(
-                f"the earlier results have other output columns or types than the model gives: {advice}"
-            )
-    return f"earlier results outside --where stay as they are (parts: {outside:,})" if outside else ""
-
-
-def _emptied(before: Iterable[Entry], now: Iterable[Entry]) -> set[str]:
-    return {file.name for file in before if file.size} & {file.name for file in now if not file.size}
-
-
-def _stem(name: str) -> str:
-    return RUN_TAG.sub("", name).rpartition(".")[0]
-
-
-def _text(value: Value) -> str | None:
-    return value.text if isinstance(value, TypedText) else None if value is None else str(value)
-
-
-def _are_consecutive(spans: Sequence[Span | None]) -> bool:
-    known = [span for span in (Span(0, 0), *spans) if span is not None]
-    if len(known) <= len(spans):
-        return len(spans) == 1
-    return all(one.last == other.first <= other.last for one, other in pairwise(known))
+def _by_folder(files: Iterable[Entry]) -> Iterable[list[Entry]]:
+    by_folder: dict[str, list[Entry]] = defaultdict(list)
+    for file in files:
+        by_folder[folder_of(file.name)].append(file)
+    return by_folder.values()

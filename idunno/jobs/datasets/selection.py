@@ -5,7 +5,7 @@ from __future__ import annotations
 import fnmatch
 import operator
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from decimal import Decimal
 from typing import Final, NamedTuple
 
@@ -82,27 +82,38 @@ def _matches(name: str, pattern: str) -> bool:
 
 
 class Selection:
-    """The filters of one job. The constructor raises InvalidArgument."""
+    """The filters of one job, with `Manifest.pulled_in`. The constructor raises InvalidArgument."""
 
-    def __init__(self, spec: DatasetSpec) -> None:
+    def __init__(self, spec: DatasetSpec, pulled_in: Iterable[str] = ()) -> None:
         filters = (*spec.include, *spec.exclude, *spec.where)
         if len(filters) > FILTERS_MAX or not all(filters):
             raise InvalidArgument(f"give at most {FILTERS_MAX} of --include, --exclude and --where, and no empty one")
         self._include, self._exclude = spec.include, spec.exclude
         self._conditions = [_parse(text) for text in spec.where]
+        self._pulled_in = frozenset(pulled_in)
 
     def takes(self, name: str) -> bool:
         """Whether a file passes all filters."""
+        return self.matches(name) and self.covers(name)
+
+    def matches(self, name: str) -> bool:
+        """Whether a file passes `--include` and `--exclude`."""
         is_included = not self._include or any(_matches(name, pattern) for pattern in self._include)
-        return is_included and not self.excludes(name) and self.covers(name)
+        return is_included and not self.excludes(name)
 
     def excludes(self, name: str) -> bool:
         return any(_matches(name, pattern) for pattern in self._exclude)
 
     def covers(self, name: str) -> bool:
         """Whether the KEY=VALUE folders of an input pass `--where`."""
-        partition = folder_values(name) if self._conditions else {}
+        if not self._conditions or name[: name.rfind("/") + 1] in self._pulled_in:
+            return True
+        partition = folder_values(name)
         return all(one.holds(partition[one.key]) for one in self._conditions if one.key in partition)
+
+    def lacking_key(self, name: str) -> str:
+        """A key of `--where` that an earlier input's folders lack; "" if there is none."""
+        return next((one.key for one in self._conditions if one.key not in folder_values(name)), "")
 
     def reaches(self, part: Part) -> bool:
         """Whether a run may delete or publish this part of the output."""

@@ -35,6 +35,9 @@ SPLIT_BYTES: Final = 64 * 1024**2
 """Read or written. Each slot has a copy on its node's disk."""
 UNDIVIDED_BYTES_MAX: Final = 3 * SPLIT_BYTES
 GROUP_FILES_MAX: Final = 4_096
+SMALL_TABLE_BYTES: Final = 1024**2
+GROUP_TABLES_MAX: Final = 128
+"""The ledger keeps a count or an error for each, and a process keeps them all open."""
 READ_BYTES_PER_S: Final = 100e6
 FOOTER_S: Final = 0.01
 GAIN: Final = 20
@@ -138,6 +141,11 @@ class Sizer:
         for usual in _groups(files, min(self.rows, GROUP_FILES_MAX)):
             later -= len(usual)
             yield from _groups(usual, self._size(later))
+
+    def table_groups(self, files: Sequence[Entry]) -> Iterator[list[Entry]]:
+        """The splits of small tables, which would cost far more than their rows if each had one."""
+        rows = sum(map(self._cost.rows_of, files)) / len(files)
+        return _groups(files, max(1, min(GROUP_TABLES_MAX, int(self.rows / rows))))
 
 
 def _groups(files: Sequence[Entry], files_max: int) -> Iterator[list[Entry]]:

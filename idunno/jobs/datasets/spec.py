@@ -10,6 +10,9 @@ from idunno.base.structs import AsDataclass
 
 NOTES_SHOWN: Final = 5
 """Of each run in a list of many."""
+COPIES_SINCE: Final = 9
+"""The state machine version from which runs copy rows of earlier parts, group small tables, and
+follow the compaction of a Delta table."""
 _IN_VERSION_7: Final = frozenset(
     {"model", "input", "output", "keep", "keep_all", "column", "params", "format", "escape_formulas", "schema"}
     | {"per_file", "batch_size", "all", "retry_errors", "dry_run", "delete", "share_results", "retain"}
@@ -44,6 +47,14 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     exclude: tuple[str, ...] = ()
     where: tuple[str, ...] = ()  # conditions on partition keys
     keep_history: bool = False  # a new version of the model scores only new and changed files
+    check_paths: bool = False  # parts are scored again if a file that their rows name has changed
+
+
+def newest_option(spec: DatasetSpec) -> tuple[int, str] | None:
+    """An option in use that older nodes would ignore, after the state machine version it needs."""
+    if spec.check_paths:
+        return COPIES_SINCE, "--check-paths"
+    return (8, option) if (option := option_of_version_8(spec)) else None
 
 
 def option_of_version_8(spec: DatasetSpec) -> str:
@@ -110,3 +121,8 @@ class Receipt(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
     rows: int = 0
     errors: int = 0  # of those rows
     notes: dict[str, int] = {}  # counts by cause (notes.py); written from state machine version 8 on
+    # These are written from version 9 on, and are as in Part (manifest.py).
+    digest: str = ""
+    referenced: str = ""
+    file_rows: list[int | str] = []  # a string is the error of a file that the part lacks
+    copied_errors: int = 0  # among the rows of a copy, which scores none

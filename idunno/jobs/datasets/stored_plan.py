@@ -11,7 +11,7 @@ import msgspec
 
 from idunno.formats.table_parts import Value
 from idunno.jobs.datasets.delta import DataFile
-from idunno.jobs.datasets.pieces import Kind, Span, Types
+from idunno.jobs.datasets.pieces import Carry, Kind, Span, Types
 from idunno.jobs.store import Entry
 
 PAGE_FILES: Final = 128
@@ -28,6 +28,14 @@ class Split(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     error: str = ""  # with which it fails, because its file could not be divided
     delta_files: dict[str, DataFile] = {}  # by the name of the input
     had_rows: bool = False  # its file has results, which an empty part must not replace
+    filled: list[int] = []  # the same for a group of tables: the positions of such files
+    carry: Carry | None = None
+    unread_max: int | None = None  # of the files that its rows name: more would turn results into errors
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether it only takes rows of an earlier part, and has no inputs."""
+        return not self.inputs
 
 
 class StoredPlan(msgspec.Struct, frozen=True):

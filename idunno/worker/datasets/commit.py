@@ -14,13 +14,14 @@ from idunno.coordinator.state_machine.schema.names import manifest_file
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.delta import has_log
-from idunno.jobs.datasets.inputs import select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
+from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetReport
 from idunno.jobs.store import Entry
-from idunno.worker.datasets.delta import publish
+from idunno.worker.datasets.delta_output import check_unchanged, output_table, publish
 from idunno.worker.datasets.run import Run
 from idunno.worker.datasets.source import list_input
+from idunno.worker.datasets.survey import select_plain
 from idunno.worker.storage import stored_files
 
 
@@ -33,7 +34,7 @@ async def commit_run(run: Run) -> CommitDataset:
     manifest = await offload(
         lambda: outcome.verified(manifests.with_outcomes(planned, outcomes, dataset.notes), output)
     )
-    failed, deleted = await offload(lambda: outcome.failed_files(manifest)), list[Entry]()
+    failed, deleted = await offload(lambda: outcome.failed_files(manifest)), list[str]()
     # Readers see the reasons of all jobs, and a file's error may quote its data.
     error = f"{len(failed):,} of the input's files failed: `idunno results {job}` names them" if failed else ""
     error = error or await offload(lambda: outcome.excess_errors(manifest, run.spec))
@@ -59,16 +60,14 @@ async def commit_run(run: Run) -> CommitDataset:
     return CommitDataset(job, run.node, run.lease.task, msgspec.json.encode(report), error)
 
 
-async def check_gone(run: Run, names: Set[str]) -> None:
+async def check_gone(run: Run, manifest: Manifest, names: Set[str]) -> None:
     """Raises InvalidArgument unless a second listing has inputs, but none of these."""
     if not names:
         return
     listing = await list_input(run.store, run.spec.input, run.scratch)
     if has_log(listing.files):  # a snapshot, unlike a listing, is never incomplete
         return
-    inputs = await run.runs.offload(
-        lambda: select_inputs(listing, run.signature, run.selection, has_media_column=run.has_media_column)
-    )
+    inputs = await select_plain(run, listing, manifest)
     if (back := next((file.name for file in inputs.files if file.name in names), None)) is not None:
         raise InvalidArgument(f"{back} was missing from the input, and is back: nothing was deleted; run again")
 
@@ -103,24 +102,33 @@ async def _planned_manifest(run: Run) -> Manifest:
 
 async def _delete_obsolete(
     run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str], *, has_failed: bool
-) -> tuple[Manifest, list[Entry]]:
+) -> tuple[Manifest, list[str]]:
     """After a failure, only what would leave the rows of a scored file there twice."""
-    obsolete = outcome.obsolete_parts(manifest, run.selection, delete=run.spec.delete and not has_failed)
+    selection = Selection(run.spec, manifest.pulled_in)
+    obsolete = outcome.obsolete_parts(manifest, selection, delete=run.spec.delete and not has_failed)
     obsolete = [part for part in obsolete if failed.isdisjoint(file.name for file in part.inputs)]
-    await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
+    await check_gone(run, manifest, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
     files = [output[name] for name in (*manifest.removed, *(part.name for part in obsolete)) if name in output]
     await run.output.delete(files)
-    return outcome.without(manifest, obsolete), files
+    return outcome.without(manifest, obsolete), [file.name for file in files]
 
 
 async def _commit_table(
     run: Run, manifest: Manifest, output: Mapping[str, Entry], *, has_failed: bool
-) -> tuple[Manifest, list[Entry]]:
+) -> tuple[Manifest, list[str]]:
     """A failed run commits nothing. No file is deleted: readers of older versions need them."""
-    obsolete = outcome.obsolete_parts(manifest, run.selection, delete=run.spec.delete and not has_failed)
+    selection = Selection(run.spec, manifest.pulled_in)
+    obsolete = outcome.obsolete_parts(manifest, selection, delete=run.spec.delete and not has_failed)
     obsolete = [part for part in obsolete if not (has_failed and part.version)]
-    manifest = replace(outcome.without(manifest, obsolete), removed=[])
+    there = output.keys() | manifest.compacted
+    deleted = [part.name for part in obsolete if part.name in there]
+    bundles, restored_to = manifest.output_bundles, manifest.restored_to
     if not has_failed:
-        await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
-        await publish(run, manifest, output)
-    return manifest, [output[part.name] for part in obsolete if part.name in output]
+        await check_gone(run, manifest, {file.name for part in obsolete if part.is_orphan for file in part.inputs})
+        table = await output_table(run, manifest, output)
+        check_unchanged(run, table, manifest, "run again")
+        names = {part.name for part in obsolete}
+        staying = replace(manifest, parts=[part for part in manifest.parts if part.name not in names])
+        bundles, restored_to = await publish(run, table, staying, output), None
+    manifest = outcome.retiring(outcome.without(manifest, obsolete), obsolete)
+    return replace(manifest, removed=[], output_bundles=bundles, restored_to=restored_to), deleted

@@ -1,181 +1,150 @@
-"""Reads and extends the logs of Delta tables, only through the Store of the job's owner."""
+"""The inputs of a run that reads a Delta table."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from itertools import accumulate
-from typing import Final, TypeVar
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+from typing import Final, NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument, ModelFailed, PermissionDenied
+from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.base.tasks import for_each
 from idunno.formats.table_parts import TypedText, Value, natural_order
-from idunno.ipc.control import OpenLog
-from idunno.jobs.datasets import delta
-from idunno.jobs.datasets.delta import (
-    LOG,
-    Change,
-    Commit,
-    DataFile,
-    DeltaInput,
-    LiveFile,
-    Snapshot,
-    StoredFile,
-    TablePart,
-)
+from idunno.jobs.datasets import delta, lineage
+from idunno.jobs.datasets.delta import Bundle, DataFile, DeltaInput, LiveFile, Snapshot, StoredFile
 from idunno.jobs.datasets.inputs import Inputs, Listing, folder_of
 from idunno.jobs.datasets.manifest import Manifest
-from idunno.jobs.store import ABSENT, Copy, Entry
-from idunno.worker.datasets.inspector import INSPECT_S
+from idunno.jobs.datasets.selection import Selection
+from idunno.jobs.datasets.table_history import TableHistory, Traced
+from idunno.jobs.store import ABSENT, Entry
+from idunno.worker.datasets.delta_log import latest_entries, open_log
 from idunno.worker.datasets.run import Run
 
-LOG_BYTES_MAX: Final = 512 * 1024**2
-SHORT_LOG_BYTES: Final = 8 * 1024**2
-"""Such a log is read in under a second, so splits may wait for it."""
 STATS_AT_ONCE: Final = 16
-FOOTER_BYTES_MAX: Final = 8 * 1024**2
-
-T = TypeVar("T")
 
 
-async def delta_inputs(run: Run, listing: Listing) -> Inputs:
-    """The selected files of the table's newest snapshot. Raises InvalidArgument."""
+class InputTable(NamedTuple):
+    """The newest snapshot of a table, and what its log says about the files that have results."""
+
+    folder: str
+    listed: Mapping[str, Entry]
+    snapshot: Snapshot
+    history: TableHistory
+    traced: Traced
+
+    def without(self, spent: Iterable[Bundle]) -> InputTable:
+        """The table in which the files of these bundles are inputs themselves."""
+        files = {file.id: file for bundle in spent for file in bundle.files}
+        folders = {delta.partition_folder(self.snapshot.keys, file.partition) for file in files.values()}
+        bundles = [bundle for bundle in self.traced.bundles if bundle.files[0].id not in files]
+        return self._replace(traced=self.traced._replace(bundles=bundles, doubtful=self.traced.doubtful | folders))
+
+
+async def input_table(run: Run, listing: Listing, last: Manifest | None, pulled_in: Collection[str]) -> InputTable:
+    """`pulled_in`: by a run that has not succeeded. Raises InvalidArgument."""
     folder, offload = listing.folder, run.runs.offload
     run.require_version(8, "reading a Delta Lake table")
     if not run.spec.delete:
-        raise InvalidArgument(
-            "Delta Lake moves rows to new files, whose results would be there twice: leave out --no-delete"
-        )
+        advice = "choose another output, without --no-delete" if last and last.parts else "leave out --no-delete"
+        raise InvalidArgument(f"Delta Lake moves rows to new files, whose results would be there twice: {advice}")
     listed = {file.name: file for file in listing.files}
     version, log = await offload(lambda: delta.log_segment(folder, listing.files))
     if version < 0:
         raise InvalidArgument(f"the Delta Lake table {folder} has no commit in its log: wait for its writer")
-    snapshot = await _open_log(run, folder, listed, log, Snapshot)
+    snapshot = await open_log(run, folder, listed, log, Snapshot)
     run.selection.check_keys(snapshot.keys)
-    chosen = await offload(lambda: _select(run, snapshot))
-    stored = await _locate(run, folder, listed, chosen.values())
-    return await offload(lambda: _inputs(folder, snapshot, chosen, stored))
+    history = await offload(lambda: TableHistory(run.spec, snapshot, last))
+    async for entries in latest_entries(run, folder, listed, version):
+        traced = await offload(partial(history.trace, [move for entry in entries for move in entry.moves], pulled_in))
+        if traced.is_complete:
+            break
+    return InputTable(folder, listed, snapshot, history, traced if run.can_copy else traced._replace(pulled_in=[]))
 
 
-def _select(run: Run, snapshot: Snapshot) -> dict[str, LiveFile]:
+async def inputs_of(run: Run, table: InputTable) -> Inputs:
+    """The table's selected files. Raises InvalidArgument."""
+    files = await run.runs.offload(lambda: _named_files(table))
+    chosen = await run.runs.offload(lambda: _select(run, files, table.traced.pulled_in))
+    stored = await _locate(run, table, chosen.values())
+    return await run.runs.offload(lambda: _inputs(run, table, chosen, stored)._replace(listed=files.keys()))
+
+
+def spent_bundles(inputs: Inputs, due: Iterable[Entry]) -> list[Bundle]:
+    """The bundles whose own files are to be scored: all their sources are `due`, or one that VACUUM
+    has deleted."""
+    assert inputs.delta is not None
+    files = [inputs.delta.files[file.name] for file in due]
+    is_readable = {(file.stored.folder, file.stored.entry.name): _is_there(file) for file in files}
+
+    def is_spent(bundle: Bundle) -> bool:
+        found = [is_readable.get(delta.resolve(inputs.folder, source.path)) for source in bundle.sources]
+        return False in found or None not in found
+
+    return list(filter(is_spent, inputs.delta.bundles))
+
+
+def _is_there(file: DataFile) -> bool:
+    return all(one.entry.version != ABSENT for one in (file.stored, file.vector_file) if one is not None)
+
+
+def _named_files(table: InputTable) -> dict[str, LiveFile]:
+    files = lineage.unbundled(table.snapshot.files, table.traced.bundles)
+    return dict(zip(delta.input_names(replace(table.snapshot, files=files)), files, strict=True))
+
+
+def _select(run: Run, files: Mapping[str, LiveFile], pulled_in: Iterable[str]) -> dict[str, LiveFile]:
     """`--where` may find nothing, since the table may have lost all rows of a partition."""
-    files = dict(zip(delta.input_names(snapshot), snapshot.files, strict=True))
-    names = sorted(filter(run.selection.takes, files), key=natural_order)
-    if not names and any(map(run.selection.covers, files)):
+    selection = Selection(run.spec, pulled_in)
+    names = sorted(filter(selection.takes, files), key=natural_order)
+    if not names and any(map(selection.covers, files)):
         raise InvalidArgument(f"no file in {run.spec.input} passes --include and --exclude: check them")
     return {name: files[name] for name in names}
 
 
-async def _locate(
-    run: Run, table: str, listed: Mapping[str, Entry], files: Collection[LiveFile]
-) -> dict[str, StoredFile]:
+async def _locate(run: Run, table: InputTable, files: Collection[LiveFile]) -> dict[str, StoredFile]:
     """The files and their vectors, by path. A listing lacks those of a shallow clone, and may lack
     the newest ones."""
+    root, listed = table.folder, table.listed
     sizes = {file.path: file.size for file in files}
     sizes |= {file.vector.path: 0 for file in files if file.vector and file.vector.path}
-    places = await run.runs.offload(lambda: {path: delta.resolve(table, path) for path in sizes})
-    for other in {folder for folder, _ in places.values()} - {table}:
+    places = await run.runs.offload(lambda: {path: delta.resolve(root, path) for path in sizes})
+    for other in {folder for folder, _ in places.values()} - {root}:
         try:
             await run.runs.stores.check(
                 run.record.client, other.removesuffix("/"), run.spec.output, share_results=run.spec.share_results
             )
         except PermissionDenied as error:
-            raise InvalidArgument(f"the log of the Delta table {table} names files outside it: {error}") from None
-    stored = {
-        path: StoredFile(table, listed[name]) for path, (own, name) in places.items() if own == table and name in listed
-    }
+            raise InvalidArgument(f"the log of the Delta table {root} names files outside it: {error}") from None
+    stored = {path: StoredFile(own, Entry(name, sizes[path], ABSENT)) for path, (own, name) in places.items()}
+    found = {path: listed[name] for path, (own, name) in places.items() if own == root and name in listed}
+    stored |= {path: StoredFile(root, entry) for path, entry in found.items()}
+    sources = {file.path for bundle in table.traced.bundles for file in bundle.sources}
+    vacuumed = {path for path in sources & places.keys() if places[path][0] == root}  # unless they are listed
 
     async def find(path: str) -> None:
-        folder, name = places[path]
-        stored[path] = StoredFile(folder, await run.store.stat(folder, name) or Entry(name, sizes[path], ABSENT))
+        if (entry := await run.store.stat(*places[path])) is not None:
+            stored[path] = StoredFile(places[path][0], entry)
 
-    await for_each(places.keys() - stored.keys(), find, STATS_AT_ONCE)
+    await for_each(places.keys() - found.keys() - vacuumed, find, STATS_AT_ONCE)
     return stored
 
 
-def _inputs(
-    folder: str, snapshot: Snapshot, chosen: Mapping[str, LiveFile], stored: Mapping[str, StoredFile]
-) -> Inputs:
-    files, partitions = dict[str, DataFile](), dict[str, dict[str, Value]]()
+def _inputs(run: Run, table: InputTable, chosen: Mapping[str, LiveFile], stored: Mapping[str, StoredFile]) -> Inputs:
+    snapshot, traced = table.snapshot, table.traced
+    sources = {file.id for bundle in traced.bundles for file in bundle.sources}
+    entries, files, partitions = list[Entry](), dict[str, DataFile](), dict[str, dict[str, Value]]()
     for name, file in chosen.items():
-        files[name] = DataFile(stored[file.path], file.vector, stored.get(file.vector.path) if file.vector else None)
+        vector_file = stored.get(file.vector.path) if file.vector else None
+        data = files[name] = DataFile(stored[file.path], file.vector, vector_file)
+        # A live file that is missing fails, unless that would have its history scored again later.
+        may_be_scored = _is_there(data) or file.id in sources or run.spec.keep_history
+        entries.append(table.history.as_input(name, data) if may_be_scored else data.as_input(name))
         cells = zip(snapshot.keys.items(), file.partition, strict=True)
         partitions[folder_of(name)] = {key: TypedText(text, kind) if text else None for (key, kind), text in cells}
     note = "" if files else f"the Delta table has no rows{' that pass --where' if snapshot.files else ''}"
-    table = DeltaInput(snapshot.schema, files, snapshot.keys, snapshot.columns)
-    return Inputs(folder, "parquet", [one.as_input(name) for name, one in files.items()], partitions, note, delta=table)
-
-
-async def is_published(run: Run, last: Manifest | None, output: Mapping[str, Entry]) -> bool:
-    """Whether the output's table has just the finished parts. Raises InvalidArgument if this run
-    could not commit to it."""
-    _, checked = await _prepare(run, output, Change(_overwrites(run)))
-    return last is not None and set(checked.paths) == {part.name for part in last.parts if part.state == "done"}
-
-
-async def publish(run: Run, manifest: Manifest, output: Mapping[str, Entry]) -> None:
-    """Give the output's table the finished parts, in one commit or none. Raises InvalidArgument,
-    and Conflict if somebody has committed since `output` was listed."""
-    version, commit = await _prepare(run, output, await run.runs.offload(lambda: _change(run, manifest, output)))
-    for suffix, content in (("json", commit.entry), ("checkpoint.parquet", commit.checkpoint)):
-        if content:
-            await run.output.write(f"{LOG}{version:020}.{suffix}", content, None)
-
-
-def _overwrites(run: Run) -> bool:
-    return run.spec.all and run.spec.delete and not run.spec.where
-
-
-def _change(run: Run, manifest: Manifest, output: Mapping[str, Entry]) -> Change:
-    """Unfinished inputs and those outside `--where` keep what the table has, since their newest
-    parts may be those of a failed run."""
-    unfinished = {file.name for part in manifest.parts if part.state == "pending" for file in part.inputs}
-    keys = dict(key.rsplit(": ", 1) for key in manifest.options["hive_keys"])
-    change = Change(_overwrites(run), run.record.job, keys)
-    for part in manifest.parts:
-        if not run.selection.reaches(part) or any(file.name in unfinished for file in part.inputs):
-            change.untouched.append(part.name)
-        elif part.state == "done":
-            change.parts.append(TablePart(part.name, output[part.name].size, part.rows, part.partition or {}))
-    return change
-
-
-async def _prepare(run: Run, output: Mapping[str, Entry], change: Change) -> tuple[int, Commit]:
-    """The next version of the output's table, and its files."""
-    folder, offload = run.spec.output, run.runs.offload
-    version, log = await offload(lambda: delta.log_segment(folder, output.values()))
-    content = await offload(lambda: msgspec.msgpack.encode(change))
-    return version + 1, await _open_log(run, folder, output, log, Commit, content)
-
-
-async def _open_log(
-    run: Run, folder: str, listed: Mapping[str, Entry], log: Sequence[Entry], result: type[T], change: bytes = b""
-) -> T:
-    """Let a sandboxed process open a copy of the `log` files, and of those that it asks for."""
-    sizes = {one.name: one.size if one.name.startswith(LOG) else min(one.size, FOOTER_BYTES_MAX) for one in log}
-    *offsets, size = accumulate(sizes.values(), initial=len(change))
-    copies = [Copy(one, one.size - sizes[one.name], one.size, at) for one, at in zip(log, offsets, strict=True)]
-    if size > LOG_BYTES_MAX:
-        raise InvalidArgument(
-            f"the log of the Delta table {folder} has more than {LOG_BYTES_MAX >> 20} MiB from its last checkpoint on: "
-            "compact the table, and write a checkpoint"
-        )
-    disk, inspectors = run.scratch.disk, run.runs.inspectors
-    async with run.scratch.file(change) as path, run.scratch.file() as out_path:
-        await run.store.fetch(folder, copies, path)
-        request = OpenLog(run.readers, run.options, len(change), disk.local_path(path), list(sizes.items()))
-        async with (inspectors.footers if size < SHORT_LOG_BYTES else inspectors.texts).process() as process:
-            try:
-                opened = await process.open_log(request, disk.local_path(out_path), timeout_s=INSPECT_S)
-            except InvalidArgument as error:
-                raise InvalidArgument(f"the Delta table {folder}: {error}") from None
-        content = await disk.read_all(out_path, bytes_max=LOG_BYTES_MAX)
-    if opened.needed:
-        if missing := set(opened.needed) - (listed.keys() - sizes.keys()):
-            raise InvalidArgument(f"the Delta table {folder} lacks {min(missing)[:200]}: restore it, or copy it again")
-        return await _open_log(run, folder, listed, [*log, *(listed[one] for one in opened.needed)], result, change)
-    try:
-        return await run.runs.offload(lambda: msgspec.msgpack.decode(content, type=result))
-    except msgspec.MsgspecError as error:
-        raise ModelFailed(f"the log of the Delta table {folder} cannot be read: {error}") from error
+    found = DeltaInput(
+        snapshot.schema, files, snapshot.keys, snapshot.columns, snapshot.table, traced.bundles, traced.pulled_in
+    )
+    inputs = Inputs(table.folder, "parquet", entries, partitions, note, delta=found)
+    return inputs._replace(doubtful=traced.doubtful, has_media=run.has_media_column)

@@ -34,13 +34,14 @@ async def with_kept_columns(
     failed: Container[str],
     *,
     is_new: bool,
+    can_widen: bool,
 ) -> tuple[RunPlan, str]:
     """The plan with those columns, and a note. `layouts`: of the files opened so far."""
     if not (spec.keep or spec.keep_all) or inputs.kind not in TABLE_KINDS:
         return plan, ""
     if inputs.delta and (is_new or not spec.keep_all):  # all its files show the same columns
         return plan, ""
-    files = list(dict.fromkeys(split.inputs[0] for split in plan.splits if not split.error))
+    files = list(dict.fromkeys(file for split in plan.splits if not split.error for file in split.inputs))
     found = {name: layout.kept for name, layout in layouts.items() if isinstance(layout, Layout)}
 
     async def look(file: Entry) -> None:

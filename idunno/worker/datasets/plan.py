@@ -5,16 +5,16 @@ from __future__ import annotations
 import hashlib
 import math
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import for_each
-from idunno.base.text import join_notes
+from idunno.base.text import NOTE_CHARACTERS_MAX, join_notes, one_line
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
 from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
@@ -23,21 +23,29 @@ from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
 from idunno.jobs.datasets.delta import ColumnHistory
+from idunno.jobs.datasets.guard import ELSEWHERE, Guard, changed_options
 from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
+from idunno.jobs.datasets.notes import cause_of
 from idunno.jobs.datasets.pieces import GROUPED, Layout
-from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, changed_options, check_history
+from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, reuse_of
+from idunno.jobs.datasets.reuse import Earlier
 from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost, RunCapacity
+from idunno.jobs.datasets.spec import DatasetNote
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
+from idunno.models.columns import listed
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
-from idunno.worker.datasets.delta import is_published
+from idunno.worker.datasets.conditions import overwrite_warning
+from idunno.worker.datasets.delta_input import inputs_of, spent_bundles
+from idunno.worker.datasets.delta_output import check_unchanged
+from idunno.worker.datasets.earlier import stale_parts
 from idunno.worker.datasets.kept_columns import with_kept_columns
 from idunno.worker.datasets.run import Run, WarmUp
 from idunno.worker.datasets.sample import RunSample, sample
 from idunno.worker.datasets.source import SMALL_BYTES, Source
-from idunno.worker.datasets.survey import find_inputs, last_manifest, settle_keys
+from idunno.worker.datasets.survey import Survey, survey
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import digest
 
@@ -56,52 +64,125 @@ class _Draft(NamedTuple):
 
 async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     """Decide what the run scores and deletes, and store that unless it is a dry run."""
-    spec, offload = run.spec, run.runs.offload
-    inputs, output = await find_inputs(run), await run.output.files()
-    source, last = run.source(inputs.folder, inputs.kind, inputs.delta), await last_manifest(run, output)
-    is_visible = spec.format != "delta" or await is_published(run, last, output)
-    inputs, last = await settle_keys(run, inputs, last, output)
-    manifest, note, is_new = await _draft(run, source, inputs, last, output, run_sample)
-    untouched = await offload(lambda: check_history(spec, last, manifest)) if last else ""
-    capacity = _capacity(run)
-    planner = await offload(lambda: Planner(spec, inputs, manifest, output, capacity))
-    _warm_up(run, inputs, planner.expected_splits)
-    layouts = await _layouts(run, source, inputs, planner.to_divide)
-    plan = await offload(lambda: planner.plan(layouts))
-    if run.is_upgraded:
-        plan, grown = await with_kept_columns(plan, spec, source, inputs, layouts, _failed(last), is_new=is_new)
-        note = join_notes(note, grown)
-    note = join_notes(inputs.note, untouched, note)
+    spec, offload, found = run.spec, run.runs.offload, await survey(run)
+    last, output = found.last, found.output
+    earlier, unchecked = await _earlier(run, found)
+    inputs = await _without_spent_bundles(run, found, earlier)
+    guard = await offload(lambda: Guard(spec, inputs, last, _model_name(run))) if last else None
+    if found.output_table is not None:
+        check_unchanged(run, found.output_table, last, await offload(guard.advice) if guard else ELSEWHERE)
+    source = run.source(inputs.folder, inputs.kind, inputs.delta)
+    draft = await _draft(run, source, inputs, last, earlier, run_sample)
+    untouched = await offload(lambda: guard.check_fit(draft.manifest)) if guard else ""
+    plan, planner, grown = await _plan(run, source, inputs, draft, earlier)
+    replaced = await offload(lambda: guard.check_losses(plan.manifest, earlier)) if guard else ""
+    warnings = await _warnings(run, inputs)
+    plan = plan._replace(report=replace(plan.report, notes=warnings))
+    notes = (inputs.note, replaced, _pulled_in_note(plan.manifest), untouched, unchecked, draft.note, grown)
+    note = join_notes(*(warning.text for warning in warnings), *notes)
     done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
-    staged = await offload(lambda: manifests.staged_files(output.values()))
-    is_complete = is_visible and SUCCESS in output and last is not None and not last.plan
     if spec.dry_run:
         return done
-    if is_complete and plan.splits:
-        plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest)))
-    has_work = plan.splits or plan.report.deleted or plan.report.failed or staged
-    if is_complete and not has_work and not await offload(lambda: outcome.excess_errors(plan.manifest, spec)):
+    staged = await offload(lambda: manifests.staged_files(output.values()))
+    has_work = plan.splits or plan.report.deleted or plan.report.failed or staged or _knows_more(plan.manifest, last)
+    if found.is_settled and not has_work and not await offload(lambda: outcome.excess_errors(plan.manifest, spec)):
         report = await offload(lambda: outcome.with_notes(plan.report, plan.manifest, spec))
         return replace(done, report=msgspec.json.encode(report))
-    await check_gone(run, planner.dropped)
+    if found.has_succeeded and plan.report.scored:
+        plan = plan._replace(manifest=await offload(lambda: manifests.none_recent(plan.manifest)))
+    await check_gone(run, plan.manifest, planner.dropped)
     await run.output.delete([*staged, *filter(None, [output.get(SUCCESS)])])
-    checked_part = "" if manifest.is_fixed and is_complete else plan.part_to_check()
+    checked_part = "" if draft.manifest.is_fixed and found.has_succeeded else plan.part_to_check()
     await _store(run, inputs, plan, output.get(MANIFEST), checked_part)
     rows = sum(split.rows for split in plan.splits)
-    return replace(done, plan=manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
+    return replace(done, plan=plan.manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
+
+
+async def _earlier(run: Run, found: Survey) -> tuple[Earlier, str]:
+    """What is there of the last run's parts, and a note."""
+    inputs, last = found.inputs, found.last
+    earlier = Earlier(found.output, last.compacted if last else (), can_copy=run.can_copy)
+    if last is None or not run.spec.check_paths or run.spec.all:
+        return earlier, ""
+    source = run.source(inputs.folder, inputs.kind, inputs.delta)
+    stale, note = await stale_parts(run, source, inputs, last, _model_name(run))
+    return earlier._replace(stale=stale), note
+
+
+async def _without_spent_bundles(run: Run, found: Survey, earlier: Earlier) -> Inputs:
+    """The inputs, with a compacted file in place of its sources if those cannot serve any more.
+    Replacing their results may in turn break up a compacted file of the output."""
+    inputs, table, last = found.inputs, found.input_table, found.last
+    while table is not None and last is not None and table.traced.bundles:
+        is_same_recipe = last.is_fixed and (last.model, last.options) == (_model_name(run), _options(run, inputs, last))
+        due = await _to_score(run, inputs, last, earlier) if is_same_recipe or run.spec.keep_history else inputs.files
+        spent = await run.runs.offload(partial(spent_bundles, inputs, due)) if run.can_copy else table.traced.bundles
+        if not spent:
+            break
+        inputs = await inputs_of(run, table := table.without(spent))
+    return inputs
+
+
+async def _plan(
+    run: Run, source: Source, inputs: Inputs, draft: _Draft, earlier: Earlier
+) -> tuple[RunPlan, Planner, str]:
+    """The plan, its planner, and a note on the kept columns."""
+    spec, offload, capacity, manifest = run.spec, run.runs.offload, _capacity(run), draft.manifest
+    planner = await offload(lambda: Planner(spec, inputs, manifest, earlier, capacity))
+    _warm_up(run, inputs, planner.expected_splits)
+    layouts = await _layouts(run, source, inputs, planner.to_divide)
+    plan = await offload(partial(planner.plan, layouts))
+    if not run.is_upgraded:
+        return plan, planner, ""
+    plan, note = await with_kept_columns(
+        plan, spec, source, inputs, layouts, _failed(manifest), is_new=draft.is_new, can_widen=run.can_copy
+    )
+    if plan.manifest.widenings != manifest.widenings:  # the earlier parts need the new types too
+        manifest = replace(manifest, types=plan.manifest.types, widenings=plan.manifest.widenings)
+        planner = await offload(partial(Planner, spec, inputs, manifest, earlier, capacity))
+        plan = await offload(partial(planner.plan, layouts))
+    return plan, planner, note
+
+
+async def _warnings(run: Run, inputs: Inputs) -> list[DatasetNote]:
+    """Those that no split reports, each with the folder that it is about."""
+    is_committing = run.spec.format == "delta" and not run.spec.dry_run
+    found = {inputs.folder: inputs.warning, run.spec.output: await overwrite_warning(run) if is_committing else ""}
+    texts = {folder: one_line(text, characters_max=NOTE_CHARACTERS_MAX) for folder, text in found.items() if text}
+    return [
+        DatasetNote(cause=cause_of(text), text=text, is_warning=True, files=1, examples=[folder])
+        for folder, text in texts.items()
+    ]
+
+
+def _pulled_in_note(manifest: Manifest) -> str:
+    folders = listed(manifest.pulled_in)
+    return f"the run also covers {folders}, from where rows may have moved into --where" if manifest.pulled_in else ""
+
+
+def _knows_more(manifest: Manifest, last: Manifest | None) -> bool:
+    """Whether the manifest must be written for what the input's log will not tell for ever."""
+    return last is None or (manifest.input, manifest.input_bundles) != (last.input, last.input_bundles)
+
+
+def _delta_columns(inputs: Inputs, last: Manifest | None) -> ColumnHistory | None:
+    if inputs.delta is None:
+        return None
+    return ((last.delta_columns if last else None) or ColumnHistory()).after(inputs.delta.columns)
+
+
+def _options(run: Run, inputs: Inputs, last: Manifest | None) -> dict[str, Any]:
+    options = manifests.options_of_parts(run.spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
+    columns = _delta_columns(inputs, last)
+    return options if columns is None else options | {"delta_columns": columns.epoch}
 
 
 async def _draft(
-    run: Run, source: Source, inputs: Inputs, last: Manifest | None, output: Mapping[str, Entry], run_sample: RunSample
+    run: Run, source: Source, inputs: Inputs, last: Manifest | None, earlier: Earlier, run_sample: RunSample
 ) -> _Draft:
     """Take the types from the last run if they still hold, or else from a sample."""
-    spec, model = run.spec, _model_name(run)
-    options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
-    columns = None
-    if inputs.delta is not None:
-        columns = ((last.delta_columns if last else None) or ColumnHistory()).after(inputs.delta.columns)
-        options["delta_columns"] = columns.epoch
-    due = await _without_history(run, inputs, last, output)
+    spec, model, options, table = run.spec, _model_name(run), _options(run, inputs, last), inputs.delta
+    due = await _without_history(run, inputs, last, earlier)
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
@@ -116,7 +197,9 @@ async def _draft(
         types, note = sampled.types, sampled.note
         is_fixed = False
     first_kept, is_new = types.kept, True
-    parts_stay = is_fixed or (manifests.has_parts(output) and not spec.all and (spec.keep_history or spec.where))
+    parts_stay = is_fixed or (
+        manifests.has_parts(earlier.output) and not spec.all and (spec.keep_history or spec.where)
+    )
     if last is not None and parts_stay and not changed_options(last.options, options):
         types, first_kept, is_new = types.after(last.types), last.first_kept or last.types.kept, False
     manifest = Manifest(
@@ -129,12 +212,12 @@ async def _draft(
         is_fixed=is_fixed,
         first_kept=first_kept if run.is_upgraded else None,
         cost=cost,
-        delta_columns=columns,
-        removed=last.removed if last else [],
-        notes=last.notes if last else {},
-        parts=last.parts if last else [],
+        delta_columns=_delta_columns(inputs, last),
+        delta_table=table.table if table else "",
+        input_bundles=list(table.bundles) if table else [],
+        pulled_in=list(table.pulled_in) if table else [],
     )
-    return _Draft(manifest, note, is_new)
+    return _Draft(manifests.continuing(manifest, last) if last else manifest, note, is_new)
 
 
 def _record_of(run: Run, model: str, version: int) -> ModelRecord:
@@ -178,12 +261,18 @@ def _warm_up(run: Run, inputs: Inputs, splits: int) -> None:
         run.runs.warm_up(nodes, WarmUp(run.record.job, splits // len(nodes), reads_footers))
 
 
-async def _without_history(run: Run, inputs: Inputs, last: Manifest | None, output: Mapping[str, Entry]) -> Inputs:
+async def _without_history(run: Run, inputs: Inputs, last: Manifest | None, earlier: Earlier) -> Inputs:
     """The inputs to sample. A new version need not be able to read what `--keep-history` leaves."""
     if last is None or not run.spec.keep_history:
         return inputs
-    planner = await run.runs.offload(partial(Planner, run.spec, inputs, last, output, _capacity(run)))
-    return inputs._replace(files=[file for file in planner.to_score() if folder_of(file.name) not in inputs.misfits])
+    due = await _to_score(run, inputs, last, earlier)
+    return inputs._replace(files=[file for file in due if folder_of(file.name) not in inputs.misfits])
+
+
+async def _to_score(run: Run, inputs: Inputs, last: Manifest, earlier: Earlier) -> list[Entry]:
+    """The files without results, if the last run's model and options still hold."""
+    manifest = replace(last, pulled_in=list(inputs.delta.pulled_in) if inputs.delta else [])
+    return await run.runs.offload(lambda: reuse_of(run.spec, inputs, manifest, earlier).to_score())
 
 
 def _failed(last: Manifest | None) -> set[str]:

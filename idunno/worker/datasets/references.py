@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.base.tasks import for_each
 from idunno.jobs import urls
+from idunno.jobs.datasets.delta import short_hash
 from idunno.jobs.datasets.pieces import Place
 from idunno.jobs.store import SPECIAL, Copy, Entry, Store
 
@@ -53,6 +54,18 @@ async def locate(
 
     await for_each(paths, work, CALLS_AT_ONCE)
     return found
+
+
+def versions_of(found: Mapping[str, Located | str]) -> str:
+    """The number of files that were found, and a hash of their versions."""
+    versions = {path: one.file.version for path, one in found.items() if isinstance(one, Located)}
+    return f"{len(versions)}-{short_hash(versions)}"
+
+
+def count_in(versions: str) -> int:
+    """The number of files in `versions_of`, which may come from a manifest."""
+    count = versions.partition("-")[0][:12]
+    return int(count) if count.isdecimal() else 0
 
 
 async def fetch(store: Store, found: dict[str, Located | str], target: str) -> dict[str, Place | str]:

@@ -20,7 +20,7 @@ from idunno.jobs.datasets.delta import DeltaInput
 from idunno.jobs.datasets.manifest import Outcomes
 from idunno.jobs.datasets.pieces import Kind, options_of
 from idunno.jobs.datasets.selection import Selection
-from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.datasets.spec import COPIES_SINCE, DatasetSpec
 from idunno.jobs.datasets.stored_plan import Split, StoredPlan
 from idunno.jobs.store import Stores
 from idunno.models import options
@@ -137,6 +137,7 @@ class Run:
         self.node = node
         self.spec = msgspec.json.decode(record.dataset.spec, type=DatasetSpec)
         self.is_upgraded = runs.coordinator.machine.roster.machine_version >= 8  # no node of 0.4.0 takes part
+        self.can_copy = runs.coordinator.machine.roster.machine_version >= COPIES_SINCE  # nor of 0.5.0
         self.selection = Selection(self.spec)
         self.options = options.encode(options_of(self.spec))
         self.has_media_column = bool(self.spec.column) and takes_media(self.signature)

@@ -147,25 +147,39 @@ class Source(NamedTuple):
 
     async def _with_referenced(self, piece: Piece, local: str, target: str, is_sample: bool) -> Piece:
         """A sample, which begins at the table's first row, is cut off after a few files."""
-        assert self.check_reference is not None
-        request = Inspect(local, piece, self.signature, self.options, finds_paths=True)
-        rows = (await self.inspectors.footers.inspect(request)).paths
-        folder, paths = self.folder + ("" if self.delta else folder_of(piece.files[0][0])), list(rows)
-        wanted = paths[:SAMPLE_PATHS] if is_sample else paths
-        found = await references.locate(
-            self.store, folder, wanted, media_of(self.signature).bytes_max, self.check_reference
-        )
+        rows, found = await self._locate(piece, local, SAMPLE_PATHS if is_sample else None)
+        paths = list(rows)
         offsets = [0, *accumulate(0 if isinstance(one, str) else one.file.size for one in found.values())]
         if is_sample:
             found = {path: found[path] for path, at in zip(found, offsets, strict=False) if at < 4 * SAMPLE_BYTES}
         elif offsets[-1] > COPY_BYTES_MAX:
             raise InvalidArgument(
-                f"one split names more than {COPY_BYTES_MAX >> 30} GiB: run with a small --batch-size and --all"
+                f"one split names more than {COPY_BYTES_MAX >> 30} GiB: choose another output, and a small --batch-size"
             )
         if piece.span is not None and len(found) < len(paths):
             piece = replace(piece, span=replace(piece.span, last=rows[paths[len(found)]]))
         places = await references.fetch(self.store, found, target)
-        return replace(piece, referenced=Referenced(self.scratch.disk.local_path(target), places))
+        versions = references.versions_of(found)
+        return replace(piece, referenced=Referenced(self.scratch.disk.local_path(target), places, versions))
+
+    async def referenced_versions(self, files: Sequence[Entry], piece: Piece) -> str:
+        """The present state of the files that the piece's rows name, which are not fetched."""
+        piece = await self.with_vector(piece)
+        async with self.scratch.file() as path:
+            await self.copy(files, piece, path)
+            _, found = await self._locate(piece, self.scratch.disk.local_path(path), None)
+        return references.versions_of(found)
+
+    async def _locate(
+        self, piece: Piece, local: str, most: int | None
+    ) -> tuple[dict[str, int], dict[str, references.Located | str]]:
+        """The paths as in Inspected, and the files of the first ones."""
+        assert self.check_reference is not None
+        request = Inspect(local, piece, self.signature, self.options, finds_paths=True)
+        rows = (await self.inspectors.footers.inspect(request)).paths
+        folder = self.folder + ("" if self.delta else folder_of(piece.files[0][0]))
+        bytes_max = media_of(self.signature).bytes_max
+        return rows, await references.locate(self.store, folder, list(rows)[:most], bytes_max, self.check_reference)
 
     async def copy(self, files: Sequence[Entry], piece: Piece, path: str) -> None:
         """Make `path` hold the piece."""
@@ -199,6 +213,8 @@ class Source(NamedTuple):
             async with self.scratch.file() as path:
                 await self.copy([file], window, path)
                 more = (await self._inspect(window, path)).layout
+            if more is None and self.kind == "shards":  # it has a link, whose target may be anywhere
+                return await self._whole_layout(file, piece)
             if more is None or more.text is None or (more.text.end <= text.end and end < file.size):
                 raise InvalidArgument(f"it has a record of more than {WINDOW_BYTES >> 21} MiB after byte {text.end:,}")
             layout = Layout(
@@ -207,6 +223,13 @@ class Source(NamedTuple):
                 replace(text, end=more.text.end),
                 layout.kept + more.kept,
             )
+        return layout
+
+    async def _whole_layout(self, file: Entry, piece: Piece) -> Layout:
+        async with self.scratch.file() as path:
+            await self._fetch_ranges(file, [(0, file.size)], path)
+            if (layout := (await self._inspect(piece, path)).layout) is None:
+                raise InvalidArgument("its rows cannot be counted")
         return layout
 
     async def _first_window(self, file: Entry, piece: Piece, is_sample: bool) -> tuple[Layout, int]:

@@ -50,6 +50,7 @@ from idunno.ipc.control import (
     Replayed,
     Request,
     Response,
+    Rewrite,
     RowCount,
     Run,
     Sample,
@@ -303,6 +304,12 @@ class ChildRunner:
         await self._take_output(out_path, opened.size)
         return opened
 
+    async def rewrite(self, request: Rewrite, out_path: str, *, timeout_s: float) -> TaskResult:
+        own = await self._shared(replace(request, out_path=self._files.output))
+        result = await self._call(own, TaskResult, "copy the rows of a part", timeout_s)
+        await self._take_output(out_path, result.size)
+        return result
+
     async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled:
         if isinstance(request, FixOutputs):
             return await self._call(request, Sampled, "run a sample", timeout_s)
@@ -340,7 +347,7 @@ class ChildRunner:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    async def _shared(self, request: Survey | Count | Run | Inspect | OpenLog) -> Request:
+    async def _shared(self, request: Survey | Count | Run | Inspect | OpenLog | Rewrite) -> Request:
         """The request, with the path at which the sandbox can read its input."""
         if isinstance(request, Count | Run) and (split := request.split) is not None:
             request = replace(request, split=replace(split, piece=await self._shared_piece(split.piece)))

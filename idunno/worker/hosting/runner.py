@@ -21,6 +21,7 @@ from idunno.ipc.control import (
     LogOpened,
     OpenLog,
     Replayed,
+    Rewrite,
     RowCount,
     Run,
     Sample,
@@ -113,6 +114,8 @@ class Runner(Protocol):
     async def inspect(self, request: Inspect | UniteKept, *, timeout_s: float) -> Inspected: ...
 
     async def open_log(self, request: OpenLog, out_path: str, *, timeout_s: float) -> LogOpened: ...
+
+    async def rewrite(self, request: Rewrite, out_path: str, *, timeout_s: float) -> TaskResult: ...
 
     async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled: ...
 

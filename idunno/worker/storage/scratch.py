@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import logging
 from collections.abc import AsyncIterator
@@ -10,6 +11,7 @@ from typing import Final
 
 from idunno.base.disk import Disk, opened
 from idunno.base.errors import IdunnoError
+from idunno.jobs.store import digest_of
 
 log = logging.getLogger("idunno.worker")
 
@@ -59,6 +61,14 @@ class Scratch:
     async def size(self, path: str) -> int:
         async with opened(self.disk, path, create=True) as file:
             return await file.size()
+
+    async def digest(self, path: str) -> str:
+        """As `Store.digests` gives it."""
+        hashed = hashlib.sha256()
+        async with opened(self.disk, path, create=True) as file:
+            for offset in range(0, await file.size(), PIECE_BYTES):
+                hashed.update(await file.read(offset, PIECE_BYTES))
+        return digest_of(hashed)
 
     async def are_equal(self, path: str, other_path: str) -> bool:
         async with opened(self.disk, path, create=True) as one, opened(self.disk, other_path, create=True) as other:

@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from idunno.base.disk import Buffer, opened
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.latency import Timing
+from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Receipt
 from idunno.ipc.control import TaskResult
-from idunno.jobs.datasets.notes import NOTES_SINCE, Notes, has_room
-from idunno.jobs.datasets.planning import EMPTIED
+from idunno.jobs.datasets.notes import NOTES_SINCE, Note, Notes, has_room
+from idunno.jobs.datasets.reuse import EMPTIED
+from idunno.jobs.datasets.stored_plan import Split
 from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, TASK_DONE, DatasetTaskDone, TaskDone
 from idunno.sdfs.client.file_client import Uploaded, source_of
 from idunno.sdfs.client.upload import Source
 from idunno.worker.datasets.commit import commit_run
+from idunno.worker.datasets.copies import carry_over
 from idunno.worker.datasets.run import Run
 from idunno.worker.storage.stored_files import STORE_S
+from idunno.worker.tasks.session import InputFile
 from idunno.worker.tasks.state import Report, TaskState
+
+FILE_ERROR_CHARACTERS_MAX: Final = 300
+"""A receipt may have one for each file of a group."""
 
 
 class StoredBlocks:
@@ -29,7 +39,7 @@ class StoredBlocks:
     def __init__(self, state: TaskState) -> None:
         self._state = state
 
-    async def write(self, result: TaskResult) -> Report:
+    async def write(self, result: TaskResult, file: InputFile) -> Report:
         state, lease, context = self._state, self._state.lease, self._state.context
         put, blocks, body, size = "", [], result.content, result.size
         state.has_file = len(body) < size
@@ -72,23 +82,63 @@ class DatasetParts:
     def __init__(self, state: TaskState, run: Run) -> None:
         self._state, self._run = state, run
 
-    async def write(self, result: TaskResult) -> Report:
+    async def write(self, result: TaskResult, file: InputFile) -> Report:
+        """Publish the results of the split in `file`."""
         run, path = self._run, self._state.out_path
-        _, split = await run.split()
+        plan, split = await run.split()
         if split.had_rows and not result.done + result.errors:
             raise InvalidArgument(EMPTIED)
         if not result.size:  # JSON Lines without a row
             await run.scratch.clear(path)
-        version = await run.output.write_part(split.part, path, split.replaces, is_final=run.spec.format == "delta")
         notes, machine = Notes(), run.runs.coordinator.machine
         notes.extend(result.notes if machine.roster.machine_version >= NOTES_SINCE else [])
+        receipt = Receipt("", result.done + result.errors, result.errors, notes.counts)
+        if run.can_copy:
+            referenced = file.split.piece.referenced if file.split else None
+            versions = referenced.versions if referenced else ""
+            receipt = replace(receipt, referenced=versions, file_rows=_file_rows(split, result))
+        if split.carry is not None:
+            receipt = replace(receipt, errors=(await carry_over(run, split.carry, plan.types, path)).errors)
         known = run.dataset.notes
         new = {cause: one for cause, one in notes.first.items() if cause not in known and has_room(known.values(), one)}
-        receipt = Receipt(version, result.done + result.errors, result.errors, notes.counts)
-        done = CompleteSplit(run.lease.job, run.node, run.lease.task, receipt, split.files, split.rows, result.timing)
-        return DATASET_TASK_DONE, DatasetTaskDone(replace(done, notes=new)), b""
+        return await self._publish(split, receipt, result.timing, new)
+
+    async def copy(self) -> Report:
+        """Publish a part that only takes rows of an earlier one."""
+        plan, split = await self._run.split()
+        assert split.carry is not None
+        self._state.compute_without_slot()
+        result = await carry_over(self._run, split.carry, plan.types, self._state.out_path)
+        return await self._publish(split, Receipt("", copied_errors=result.errors), Timing(), {})
+
+    async def _publish(self, split: Split, receipt: Receipt, timing: Timing, notes: dict[str, Note]) -> Report:
+        run, path, is_delta = self._run, self._state.out_path, self._run.spec.format == "delta"
+        digest = await run.scratch.digest(path) if run.can_copy and not is_delta else ""
+        version = await run.output.write_part(split.part, path, split.replaces, is_final=is_delta)
+        receipt = replace(receipt, version=version, digest=digest)
+        done = CompleteSplit(run.lease.job, run.node, run.lease.task, receipt, split.files, split.rows, timing, notes)
+        return DATASET_TASK_DONE, DatasetTaskDone(done), b""
 
     async def commit(self) -> Report:
         """Check the parts of all splits, and write the manifest."""
         self._state.compute_without_slot()
         return DATASET_TASK_DONE, DatasetTaskDone(await commit_run(self._run)), b""
+
+
+def _file_rows(split: Split, result: TaskResult) -> list[int | str]:
+    """Of a group of tables. Raises InvalidArgument if none is left, and ModelFailed."""
+    if not result.file_rows:
+        return []
+    counts = [rows for rows in result.file_rows if isinstance(rows, int)]
+    if (
+        len(result.file_rows) != len(split.inputs)
+        or sum(counts) != result.done + result.errors
+        or min(counts or [0]) < 0
+    ):
+        raise ModelFailed("the model's process has miscounted the rows of a group of files")
+    found = [EMPTIED if rows == 0 and at in split.filled else rows for at, rows in enumerate(result.file_rows)]
+    if all(isinstance(rows, str) for rows in found):
+        raise InvalidArgument(f"{split.inputs[0].name}: {found[0]}")
+    return [
+        one_line(rows, characters_max=FILE_ERROR_CHARACTERS_MAX) if isinstance(rows, str) else rows for rows in found
+    ]

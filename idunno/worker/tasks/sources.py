@@ -9,7 +9,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument, RowsInteract
 from idunno.ipc.control import EDGE_BYTES, RowCount, around
 from idunno.jobs.datasets.delta import DeltaInput
-from idunno.jobs.datasets.pieces import INTERACTING, Scoring
+from idunno.jobs.datasets.pieces import INTERACTING, Piece, Scoring
 from idunno.models import plans
 from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, PLAN_DONE, DatasetTaskDone
 from idunno.worker.datasets.plan import plan_run
@@ -98,8 +98,19 @@ class DatasetInput:
         source = run.source(plan.folder, plan.kind, table)
         piece = source.piece(split.inputs, split.partition, split.span)
         async with source.local_copy(split.inputs, piece) as (path, piece):
+            _check_referenced(piece, split.unread_max)
             scoring = Scoring(piece, run.spec, plan.types, run.lease.model_version, split.part == plan.checked_part)
             try:
                 yield InputFile(path, piece.kind, run.options, scoring, plan.row_s)
             except RowsInteract as error:
                 raise RowsInteract(INTERACTING) from error
+
+
+def _check_referenced(piece: Piece, unread_max: int | None) -> None:
+    """Raises InvalidArgument if files have expired whose results this split would replace."""
+    errors = [one for one in piece.referenced.places.values() if isinstance(one, str)] if piece.referenced else []
+    if unread_max is not None and len(errors) > unread_max:
+        raise InvalidArgument(
+            f"{len(errors):,} of the files that it names cannot be read, so its earlier results were kept (a row "
+            f"{errors[0]}): restore those files, or choose another output"
+        )

@@ -158,7 +158,7 @@ class Stages:
     async def _split_inputs(self, file: InputFile, split: Scoring) -> list[StepInput]:
         """A split for each reader, with that reader's types and parameters."""
         if len(split.types.readers) != len(self._pipeline.readers):
-            raise InvalidArgument("the types in the manifest are damaged: score all files again with --all")
+            raise InvalidArgument("the types in the manifest are damaged: choose another output")
         each = (replace(types, has_header=split.types.has_header) for types in split.types.readers)
         first, *others = (
             replace(file, split=replace(split, types=types, spec=replace(split.spec, params=params)))

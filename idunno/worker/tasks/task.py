@@ -104,6 +104,8 @@ class Task:
             source, sink = DatasetInput(state, scorer, run), DatasetParts(state, run)
             if not state.is_plan and lease.task == run.record.queries - 1:
                 return await self._compute(sink.commit())
+            if not state.is_plan and (await run.split())[1].is_copy:
+                return await self._compute(sink.copy())
         else:
             source, sink = StoredInput(state, scorer), StoredBlocks(state)
         if state.is_plan:
@@ -111,7 +113,7 @@ class Task:
         async with source.fetch() as file:
             state.step("fetched")
             result = await self._compute(scorer.score(file))
-        return await sink.write(result)
+        return await sink.write(result, file)
 
     async def _compute(self, work: Awaitable[T]) -> T:
         outcome = await work

@@ -48,12 +48,12 @@ def test_each_run_scores_what_changed_in_one_commit(lake):
     DeltaTable(lake.input).delete("x = 1")
     assert check_copy(lake).scored == 1
     DeltaTable(lake.input).optimize.compact()
-    assert check_copy(lake).scored == 1
+    assert check_copy(lake).scored == 0
     DeltaTable(lake.input).delete()
-    assert check_copy(lake).deleted == 2
+    assert check_copy(lake).deleted == 3
     append(lake, {"x": [5], "k": ["c"]})
     check_copy(lake)
-    assert [scores(lake, at) for at in range(6)] == [[2, 4, 6], [2, 4, 6, 8], [4, 6, 8], [4, 6, 8], [], [10]]
+    assert [scores(lake, at) for at in range(5)] == [[2, 4, 6], [2, 4, 6, 8], [4, 6, 8], [], [10]]
 
 
 def test_partitions_keep_their_types(lake):
@@ -200,7 +200,7 @@ def test_commits_of_other_programs_are_never_undone_unasked(lake):
         commit(lake.output, protocol("deletionVectors"))
         delete(lake.output, json.loads(lines[-1]), [0])
 
-    for change in (lambda table: table.delete("y = 2"), lambda table: table.optimize.compact(), delete_by_vector):
+    for change in (lambda table: table.delete("y = 2"), lambda table: table.delete(), delete_by_vector):
         change(DeltaTable(lake.output))
         assert "--all" in refusal(lake, format="delta")
         lake.run(format="delta", all=True)

@@ -93,7 +93,6 @@ def test_groups_are_used_again_and_new_files_form_new_ones(lake):
     (lake.input / "b.txt").unlink()
     lake.put("a.txt", b"x")
     lake.put("README.md", b"x")
-    lake.run("length", all=True, delete=False, state="failed")  # it would lose the row of b.txt
     assert lake.run("length").scored == 2
     lake.put("b.txt", b"x")
     assert lake.run("length").scored == 1

@@ -41,9 +41,10 @@ def test_history_stays_with_the_version_that_scored_it(lake):
     lake.run("inverse", keep_history=True, state="failed")
     assert lake.run(keep_history=True).scored == 1
     lake.run(keep_history=True, keep="x", state="failed")
-    assert list(lake.table().model_version) == [version, version + 1]
+    old, new = lake.table().model_version
+    assert old == version < new
     assert lake.run().scored == 1
-    assert set(lake.table().model_version) == {version + 1}
+    assert set(lake.table().model_version) == {new}
 
 
 def test_history_may_lack_new_features_and_key_values(lake):

@@ -13,11 +13,12 @@ from typing import Any, Final
 from urllib.parse import quote
 
 import pyarrow as pa
+import pyarrow.ipc
 from deltalake import Schema
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.tables.constants import key_type
-from idunno.jobs.datasets.delta import Change, LiveFile, TablePart, short_hash
+from idunno.jobs.datasets.delta import Change, LiveFile, TablePart, state_of
 from idunno.models.columns import listed
 
 APPLICATION: Final = "idunno"
@@ -31,8 +32,8 @@ _RULES: Final = ("delta.appendOnly", "delta.constraints.", "delta.columnMapping.
 _KEY_TYPES: Final = {"": "string", "str": "string", "int": "int64", "float": "float64"}
 
 
-def check_writable(table: Any, live: Sequence[LiveFile], change: Change) -> None:
-    """Raises InvalidArgument if another program has changed the table's rows, or set rules."""
+def check_writable(table: Any) -> None:
+    """Raises InvalidArgument if another program has set rules for the table."""
     fields, properties = table.schema().fields, table.metadata().configuration
     rules = sorted(set(table.protocol().writer_features or ()) - WRITER_FEATURES)
     rules += [key for key, value in properties.items() if key.startswith(_RULES) and value not in ("false", "none")]
@@ -40,31 +41,18 @@ def check_writable(table: Any, live: Sequence[LiveFile], change: Change) -> None
     rules += [key for field in fields for key in field.metadata if key.startswith("delta.")]
     if rules:
         raise InvalidArgument(f"idunno does not write tables with {listed(rules)}: drop that, or choose another output")
-    state = _state([file.path for file in live], [field.name for field in fields])
-    if not change.overwrites and (table.transaction_version(APPLICATION) != state or any(one.vector for one in live)):
-        raise InvalidArgument(
-            "another program has changed its files or columns, as DELETE and OPTIMIZE do: replace all its rows with "
-            "--all, without --where and --no-delete, or choose another output"
-        )
 
 
-def _state(paths: Sequence[str], columns: Sequence[str]) -> int:
-    return int(short_hash((sorted(paths), sorted(columns))), 16)
-
-
-def log_entry(table: Any, live: Sequence[LiveFile], change: Change, schemas: Sequence[Any]) -> bytes:
-    """Empty if nothing changes. `table`: None for a new one. `schemas`: of the parts that it lacks.
-    Raises InvalidArgument."""
-    now_ms, added = time.time_ns() // 10**6, change.added_to(live)
-    staying = {file.path for file in live} & {*change.untouched, *(part.name for part in change.parts)}
-    if not added and len(staying) == len(live):
-        return b""
+def log_entry(table: Any, live: Sequence[LiveFile], change: Change) -> bytes:
+    """`table`: None for a new one. Raises InvalidArgument."""
+    now_ms, added, staying = time.time_ns() // 10**6, change.added, set(change.staying)
     keys = list(added[0].partition) if added else table.metadata().partition_columns
+    schemas = [pa.ipc.read_schema(pa.py_buffer(schema)) for schema in change.schemas]
     schema = _table_schema(table if staying or not added else None, schemas, keys, change.keys)
     actions = [
         {"commitInfo": {"timestamp": now_ms, "operation": "WRITE", "engineInfo": APPLICATION, "txnId": change.job}},
         *_definition(table, schema, keys, now_ms),
-        {"txn": {"appId": APPLICATION, "version": _state([*staying, *(part.name for part in added)], schema.names)}},
+        {"txn": {"appId": APPLICATION, "version": state_of(change.parts, schema.names)}},
         *({"remove": one} for one in (_removes(table, live, staying, now_ms) if live else ())),
         *({"add": _add(part, schema, keys, now_ms)} for part in added),
     ]
@@ -72,10 +60,7 @@ def log_entry(table: Any, live: Sequence[LiveFile], change: Change, schemas: Seq
 
 
 def _misfit(detail: object) -> InvalidArgument:
-    return InvalidArgument(
-        f"the new results do not fit the earlier ones ({detail}): score everything with --all, without --where and "
-        "--no-delete"
-    )
+    return InvalidArgument(f"the new results do not fit the earlier ones ({detail}): choose another output")
 
 
 def _table_schema(table: Any, schemas: Sequence[Any], keys: list[str], types: Mapping[str, str]) -> Any:
@@ -137,7 +122,7 @@ def _add(part: TablePart, schema: Any, keys: list[str], now_ms: int) -> dict[str
         "size": part.size,
         "modificationTime": now_ms,
         "dataChange": True,
-        "stats": json.dumps({"numRecords": part.rows}),
+        "stats": part.statistics,
     }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
@@ -18,20 +18,31 @@ from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.values import as_read
 from idunno.ipc.control import LogOpened, OpenLog
-from idunno.jobs.datasets.delta import LOG, LOG_FILE, SIDECARS, Change, Commit, LiveFile, Snapshot, examples, short_hash
+from idunno.jobs.datasets.delta import (
+    LAST_CHECKPOINT,
+    LOG,
+    LOG_FILE,
+    SIDECARS,
+    Change,
+    Commit,
+    Described,
+    Footer,
+    LiveFile,
+    Snapshot,
+    short_hash,
+)
+from idunno.jobs.datasets.log_entries import vector_of
 from idunno.models import options
 from idunno.models.columns import listed
 from idunno.models.signature import takes_frame, takes_raw
 from idunno.runner.datasets.delta.files import MAPPING, source_of
-from idunno.runner.datasets.delta.vectors import vector_of
+from idunno.runner.datasets.delta.statistics import footer_of
 
 READER_FEATURES: Final = frozenset(
     {"columnMapping", "deletionVectors", "timestampNtz", "typeWidening", "v2Checkpoint", "vacuumProtocolCheck"}
 )
 LAGGING_FEATURES: Final = frozenset({"coordinatedCommits", "managedCommit"})
 """They bind only writers, but the log in the table's folder may lack the newest commits."""
-CHECKPOINT_INTERVAL: Final = 10
-"""Commits, as in Spark. Every run copies the log from its last checkpoint on."""
 _KEY_TYPES: Final = {"float": "float32", "date32[day]": "date32"}
 
 
@@ -45,28 +56,27 @@ def open_log(request: OpenLog) -> LogOpened:
     with tempfile.TemporaryDirectory() as folder, open(request.path, "rb") as copy:
         root = Path(folder)
         (root / SIDECARS).mkdir(parents=True)
-        change, tails = copy.read(request.change_bytes), dict[str, bytes]()
-        for name, size in request.files:
-            if name.startswith(LOG):
-                (root / name).write_bytes(copy.read(size))
-            else:
-                tails[name] = copy.read(size)
+        content = copy.read(request.change_bytes)
         try:
+            if request.reads_footers:
+                return _written(request, [footer_of(copy.read(size)) for _, size in request.files])
+            for name, size in request.files:
+                (root / name).write_bytes(copy.read(size))
             if missing := [name for name in _sidecars(root, request) if not (root / name).exists()]:
                 return LogOpened(needed=missing)
-            if table := DeltaTable(root) if len(tails) < len(request.files) else None:
+            if table := DeltaTable(root) if request.files else None:
                 _check_features(table.protocol())
-            if change:
-                result = _commit(root, table, msgspec.msgpack.decode(change, type=Change), tails)
-                return _written(request, result) if isinstance(result, Commit) else LogOpened(needed=result)
-            return _written(request, _snapshot(table, request))
+            if not content:
+                return _written(request, _snapshot(table, request))
+            change = msgspec.msgpack.decode(content, type=Change)
+            return _written(request, _commit(root, table, change) if change.job else _described(table))
         except InvalidArgument:
             raise
         except (DeltaError, pa.ArrowException, ValueError, LookupError, TypeError) as error:
             raise InvalidArgument(f"its log cannot be read: {str(error).replace(folder, '')}") from error
 
 
-def _written(request: OpenLog, result: Snapshot | Commit) -> LogOpened:
+def _written(request: OpenLog, result: Snapshot | Described | Commit | list[Footer]) -> LogOpened:
     return LogOpened(Path(request.out_path).write_bytes(msgspec.msgpack.encode(result)))
 
 
@@ -96,28 +106,30 @@ def _check_features(protocol: Any) -> None:
         )
 
 
-def _commit(root: Path, table: Any, change: Change, tails: Mapping[str, bytes]) -> Commit | list[str]:
-    """The commit, or the parts whose footers it needs first."""
+def _described(table: Any) -> Described:
+    from idunno.runner.datasets.delta.commits import APPLICATION, check_writable
+
+    if not table:
+        return Described()
+    check_writable(table)
+    columns = [field.name for field in table.schema().fields]
+    return Described(_live_files(table), columns, table.transaction_version(APPLICATION))
+
+
+def _commit(root: Path, table: Any, change: Change) -> Commit:
     from deltalake import DeltaTable
 
-    from idunno.runner.datasets.delta.commits import check_writable, log_entry
+    from idunno.runner.datasets.delta.commits import log_entry
 
     live, version = (_live_files(table), table.version() + 1) if table else ([], 0)
-    if table:
-        check_writable(table, live, change)
-    if not change.job:
-        return Commit([file.path for file in live])
-    if not tails and (needed := examples(change.added_to(live))):
-        return needed
-    schemas = [pa.parquet.read_schema(pa.BufferReader(tail)) for tail in tails.values()]
-    if not (entry := log_entry(table, live, change, schemas)):
-        return Commit()
+    entry = log_entry(table, live, change)
     (root / f"{LOG}{version:020}.json").write_bytes(entry)
     table = DeltaTable(root)  # an entry that it cannot read must not be published
-    if not version or version % CHECKPOINT_INTERVAL:
-        return Commit(entry=entry)
+    if not change.wants_checkpoint:
+        return Commit(entry)
     table.create_checkpoint()
-    return Commit(entry=entry, checkpoint=(root / f"{LOG}{version:020}.checkpoint.parquet").read_bytes())
+    checkpoint = (root / f"{LOG}{version:020}.checkpoint.parquet").read_bytes()
+    return Commit(entry, checkpoint, (root / LAST_CHECKPOINT).read_bytes())
 
 
 def _snapshot(table: Any, request: OpenLog) -> Snapshot:
@@ -131,6 +143,7 @@ def _snapshot(table: Any, request: OpenLog) -> Snapshot:
         {key: _KEY_TYPES.get(kind, kind) for key, kind in keys.items()},
         schema.serialize().to_pybytes(),
         _columns(schema, request),
+        metadata.id,
     )
 
 

@@ -2,49 +2,20 @@
 
 from __future__ import annotations
 
-import base64
 import io
-import string
 import struct
-import uuid
-import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any, Final
-from urllib.parse import unquote
 
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
-from idunno.jobs.datasets.delta import Vector
+from idunno.jobs.datasets.log_entries import framed
 
 MAGIC: Final = 1681511377
 WITH_RUNS: Final = 12347
 """The first two bytes of a Roaring bitmap that may have run containers."""
 ARRAY_ROWS_MAX: Final = 4096
-_Z85_TO_BASE85: Final = str.maketrans(
-    string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#", string.ascii_letters.swapcase() + "!#$%&()*+-;<=>?@^_`{|}~"
-)
-
-
-def vector_of(descriptor: Mapping[str, Any]) -> Vector:
-    """The place of a vector with its length before it, and its checksum after it."""
-    kind, text, size = descriptor["storageType"], descriptor["pathOrInlineDv"], descriptor["sizeInBytes"]
-    if kind == "i":
-        return Vector("", inline=_framed(_z85(text)[:size]))
-    if kind == "u":
-        path = f"{text[:-20]}/deletion_vector_{uuid.UUID(bytes=_z85(text[-20:]))}.bin".removeprefix("/")
-    else:
-        path = unquote(text)
-    start = descriptor["offset"] or 1  # after the version of the file's format
-    return Vector(path, start, start + size + 8)
-
-
-def _z85(text: str) -> bytes:
-    return base64.b85decode(text.translate(_Z85_TO_BASE85))
-
-
-def _framed(bitmap: bytes) -> bytes:
-    return len(bitmap).to_bytes(4) + bitmap + zlib.crc32(bitmap).to_bytes(4)
 
 
 def deleted_rows(vector: bytes) -> Any:
@@ -54,7 +25,7 @@ def deleted_rows(vector: bytes) -> Any:
         return rows[0]
     try:
         magic, bitmaps = struct.unpack("<IQ", stream.read(12))
-        if magic != MAGIC or vector != _framed(vector[4:-4]):
+        if magic != MAGIC or vector != framed(vector[4:-4]):
             raise ValueError("its checksum or format is wrong")
         for _ in range(bitmaps):
             high = _numbers(stream, "<u4", 1) << 32

@@ -1,0 +1,293 @@
+"""Decides what becomes of the parts of earlier runs: they stay, are copied, or are scored again."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, count, pairwise
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from idunno.formats.table_parts import TypedText, Value
+from idunno.jobs.datasets.delta import RUN_TAG
+from idunno.jobs.datasets.inputs import Inputs, folder_of
+from idunno.jobs.datasets.manifest import Manifest, Part, failed_part, part_name
+from idunno.jobs.datasets.pieces import GROUPED, Carry, Span
+from idunno.jobs.datasets.selection import Selection
+from idunno.jobs.datasets.spec import DatasetSpec
+from idunno.jobs.store import Entry
+
+EMPTIED: Final = "it is empty now, so its earlier results were kept: restore it"
+
+
+class Earlier(NamedTuple):
+    """What is there of the parts that the manifest names."""
+
+    output: Mapping[str, Entry]
+    compacted: Collection[str] = ()  # as in Manifest
+    stale: Collection[str] = ()  # parts whose rows name a file that has changed
+    can_copy: bool = False  # see COPIES_SINCE
+
+    def has_file(self, part: Part) -> bool:
+        return part.name in self.output and self.output[part.name].version == part.version
+
+    def has_rows(self, part: Part) -> bool:
+        """Whether the output has some results under the part's name, whatever its state."""
+        return part.name in self.output or part.name in self.compacted
+
+
+class PartMaker:
+    """Names and makes the pending parts of one run."""
+
+    def __init__(self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, earlier: Earlier) -> None:
+        self._spec, self._inputs, self._manifest = spec, inputs, manifest
+        self._keys = inputs.keys if manifest.is_delta else {}
+        self._taken = {stem_of(name) for name in (*manifest.removed, *(part.name for part in manifest.parts))}
+        self.had_rows: dict[str, int] = {}
+        """By the name of each table with results, or of the first file of a group of others."""
+        self.had_errors: dict[str, int] = defaultdict(int)
+        for part in filter(earlier.has_rows, manifest.parts):
+            counted = zip(part.inputs, part.file_rows or [part.rows], strict=False)
+            self.had_rows |= {file.name: rows for file, rows in counted if rows}
+            self.had_errors[part.inputs[0].name] += part.row_errors
+
+    def pending(self, name: str, inputs: list[Entry], span: Span | None = None, error: str = "") -> Part:
+        manifest, first, partition = self._manifest, inputs[0].name, None
+        if manifest.is_delta:
+            partition = {key: _text(self._inputs.partitions[folder_of(first)][key]) for key in self._keys}
+        part = Part(self._tagged(name), "pending", inputs, manifest.model, manifest.options_hash, span, error=error)
+        rows, errors = self.had_rows.get(first, 0), self.had_errors.get(first, 0)
+        return replace(part, rows=rows, row_errors=errors, partition=partition, widenings=manifest.widenings)
+
+    def group_name(self, first: Entry) -> str:
+        """An old group may still be named after a file that has left it, and now comes back. The
+        name of a group of tables is none that its first file could get for itself."""
+        base = first.name if self._inputs.kind in GROUPED else f"{first.name}.group"
+        while base != first.name and base in self._inputs.listed:
+            base += ".group"
+        names = (part_name(base, number, self._spec.format) for number in count())
+        name = next(name for name in names if stem_of(name) not in self._taken)
+        self._taken.add(stem_of(name))
+        return name
+
+    def copy(self, part: Part, staying: Sequence[Entry]) -> Part:
+        """A part with the rows of these inputs, in today's types."""
+        bounds = dict(zip(part.inputs, pairwise(accumulate(part.rows_by_input(), initial=0)), strict=True))
+        ranges = [bounds[file] for file in staying]
+        rows = [last - first for first, last in ranges]
+        name = part.name if len(staying) == len(part.inputs) else self.group_name(staying[0])
+        copy = self.carrying(part, Carry(part.name, ranges), name)
+        return replace(copy, inputs=list(staying), rows=sum(rows), file_rows=rows if part.file_rows else None)
+
+    def carrying(self, part: Part, carry: Carry, name: str = "") -> Part:
+        """The part's successor. It names the same model, since rows of that one stay."""
+        name, widenings = self._tagged(name or part.name), self._manifest.widenings
+        before = replace(part, is_orphan=False)
+        return replace(before, name=name, state="pending", version="", widenings=widenings, carry=carry, before=before)
+
+    def _tagged(self, name: str) -> str:
+        if not self._manifest.is_delta:
+            return name
+        first, _, number = stem_of(name).rpartition(".")
+        return f"{first}.run-{self._manifest.plan}.{number}.parquet"
+
+
+class Reuse:
+    """The places that a run keeps for earlier parts, with or without their results.
+
+    `manifest` has the run's model, options and types, and the last run's parts. `unbundled`: the
+    compacted parts of a Delta output that need their own files again.
+    """
+
+    def __init__(
+        self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, earlier: Earlier, unbundled: Collection[str] = ()
+    ) -> None:
+        self._spec, self._inputs, self._manifest, self._earlier = spec, inputs, manifest, earlier
+        self._recipe, self._selection = (manifest.model, manifest.options_hash), Selection(spec, manifest.pulled_in)
+        self._files = {file.name: file for file in inputs.files}
+        self._unclaimed, self._unbundled = dict(self._files), unbundled
+        self.maker = PartMaker(spec, inputs, manifest, earlier)
+        self.emptied = self.maker.had_rows.keys() & inputs.empty
+        self.dropped: set[str] = set()
+        """Inputs that are gone from groups which are written again. That deletes their rows."""
+        recorded = [part for part in manifest.parts if part.state != "superseded"]
+        self.parts = list(self._groups(recorded) if inputs.kind in GROUPED else self._tables(recorded))
+        self.parts += self._widened_orphans(recorded)
+
+    def new_files(self) -> list[Entry]:
+        """The inputs that none of the parts has."""
+        covered = {file.name for part in self.parts for file in part.inputs}
+        return [file for file in self._inputs.files if file.name not in covered]
+
+    def left_over(self, planned: Collection[str]) -> Iterator[Part]:
+        """The earlier parts without one of these names. An emptied table of a group gets a record
+        of its own, which fails the run."""
+        copied = {part.before.name for part in self.parts if part.before}
+        groups = (part for part in self._manifest.parts if len(part.inputs) > 1) if self.emptied else ()
+        failing = (
+            failed_part(one, file, EMPTIED) for one in groups for file in one.inputs if file.name in self.emptied
+        )
+        earlier = {part.name: part for part in (*self._manifest.parts, *failing)}
+        for part in (part for part in earlier.values() if part.name not in planned):
+            is_replaced = part.name in copied or any(file.name in self._files for file in part.inputs)
+            if is_replaced or (part.state == "done" and self._is_lost(part)):
+                yield replace(part, state="superseded", is_orphan=False)
+            elif len(part.inputs) == 1 and part.inputs[0].name in self.emptied:
+                yield replace(part, state="pending", error=EMPTIED, is_orphan=False)
+            else:
+                yield replace(part, is_orphan=True)
+
+    def to_score(self) -> list[Entry]:
+        """The inputs that lack current results."""
+        again = (file for part in self.parts if part.is_scored for file in part.inputs)
+        return [*self.new_files(), *dict.fromkeys(again)]
+
+    def staying_names(self) -> set[str]:
+        """The earlier parts that the output will still have after the run."""
+        names = {part.name for part in self.parts}
+        staying = [*self.parts, *(part for part in self.left_over(names) if part.is_orphan and self._outlives(part))]
+        return {part.name for part in staying if part.state == "done"}
+
+    def _outlives(self, orphan: Part) -> bool:
+        return not self._spec.delete or not self._selection.reaches(orphan)
+
+    def _is_lost(self, part: Part) -> bool:
+        """Whether a table cannot keep a part that it had compacted, and whose own file is gone."""
+        return part.name in self._earlier.compacted and not self._is_intact(part)
+
+    def _is_intact(self, part: Part) -> bool:
+        is_bundled = part.name in self._earlier.compacted and part.name not in self._unbundled
+        return part.state == "done" and (self._earlier.has_file(part) or (is_bundled and not self._is_narrow(part)))
+
+    def _is_narrow(self, part: Part) -> bool:
+        return part.widenings < self._manifest.widenings and self._spec.format in ("parquet", "delta")
+
+    def _can_copy(self, part: Part) -> bool:
+        return self._earlier.can_copy and part.state == "done" and self._earlier.has_file(part)
+
+    def _has_recipe(self, part: Part) -> bool:
+        """The guard has made sure that the parts of other versions fit beside new ones."""
+        return self._spec.keep_history or (part.model, part.options) == self._recipe
+
+    def _is_current(self, part: Part) -> bool:
+        return not self._spec.all and self._is_intact(part) and self._has_recipe(part)
+
+    def _is_retried(self, part: Part) -> bool:
+        return bool(self._spec.retry_errors and part.row_errors) or part.name in self._earlier.stale
+
+    def _kept(self, part: Part) -> Part:
+        return self.maker.copy(part, part.inputs) if self._is_narrow(part) else replace(part, is_orphan=False)
+
+    def _successor(self, part: Part, name: str) -> Part:
+        """Of a part whose inputs are all unchanged. A retry turns no result into an error."""
+        if self._is_current(part) and not self._is_retried(part):
+            return self._kept(part)
+        if self._is_current(part) and self._can_copy(part) and part.row_errors < part.rows:
+            return self.maker.carrying(part, Carry(part.name, prefers_new=part.name in self._earlier.stale))
+        return self.maker.pending(name, part.inputs, part.span)
+
+    def _tables(self, recorded: Sequence[Part]) -> Iterator[Part]:
+        """Another model or other options need other splits."""
+        for group in (part for part in recorded if len(part.inputs) > 1 and part.state == "done"):
+            yield from self._table_group(group)
+        by_file: dict[str, list[Part]] = defaultdict(list)
+        for part in () if self._spec.all else recorded:
+            if part.inputs == [self._unclaimed.get(part.inputs[0].name)] and self._has_recipe(part):
+                by_file[part.inputs[0].name].append(part)
+        for parts in by_file.values():
+            if _are_consecutive([part.span for part in parts]) and not all(part.error for part in parts):
+                yield from (self._successor(part, self._in_format(part.name)) for part in parts)
+
+    def _table_group(self, group: Part) -> Iterator[Part]:
+        """Its tables are treated as if each had a part. Those that leave are planned anew."""
+        staying = self._staying(group)
+        if all(file.name not in self._files for file in group.inputs) and staying in ([], group.inputs):
+            return  # an orphan
+        if self._is_unchanged(group) and self._is_current(group):
+            yield self._successor(group, group.name)
+        elif staying == group.inputs:
+            yield self._kept(group)
+        elif staying and self._can_copy(group):
+            yield self._trimmed(group, staying)
+        else:
+            return
+        for file in staying:
+            self._unclaimed.pop(file.name, None)
+
+    def _groups(self, recorded: Iterable[Part]) -> Iterator[Part]:
+        """Of files that are one row each."""
+        for part in recorded:
+            if present := [self._unclaimed[file.name] for file in part.inputs if file.name in self._unclaimed]:
+                yield self._group(part, present)
+            for file in present:
+                del self._unclaimed[file.name]
+
+    def _group(self, part: Part, present: list[Entry]) -> Part:
+        staying, name = self._staying(part), self._in_format(part.name)
+        has_results = self._earlier.has_rows(part) or (self._manifest.is_delta and part.rows)  # under an older name
+        if self._is_unchanged(part):
+            return self._successor(replace(part, span=None), name)  # it may have been a table or a shard
+        if staying == part.inputs:
+            return self._kept(part)
+        if has_results and (emptied := _emptied(part.inputs, present)):
+            failing = self.maker.pending(part.name, part.inputs, error=f"{min(emptied)}: {EMPTIED}")
+            return replace(failing, before=part if part.state == "done" else None)
+        if self._can_copy(part) and any(self._is_irreplaceable(part, file) for file in staying):
+            return self._trimmed(part, staying)
+        self.dropped |= {file.name for file in part.inputs if file.name not in self._files}
+        return self.maker.pending(name, present)
+
+    def _trimmed(self, group: Part, staying: Sequence[Entry]) -> Part:
+        self.dropped |= {file.name for file in set(group.inputs) - set(staying) if file.name not in self._files}
+        return self.maker.copy(group, staying)
+
+    def _is_unchanged(self, part: Part) -> bool:
+        return all(self._unclaimed.get(file.name) == file for file in part.inputs)
+
+    def _staying(self, group: Part) -> list[Entry]:
+        """The inputs whose rows the output should keep. Rows with errors are scored again with the
+        rest of their group, unless that would replace history."""
+        if not self._is_intact(group):
+            return []
+        is_current = self._is_current(group) and not (self._is_retried(group) and group.model == self._manifest.model)
+
+        def stays(file: Entry) -> bool:
+            if file.name in self._files:
+                return is_current and self._unclaimed.get(file.name) == file
+            return file.name in self.emptied or self._outlives(group)
+
+        return list(filter(stays, group.inputs))
+
+    def _is_irreplaceable(self, part: Part, file: Entry) -> bool:
+        return file.name not in self._files or part.model != self._manifest.model
+
+    def _widened_orphans(self, recorded: Iterable[Part]) -> list[Part]:
+        """Parts that stay without their inputs must have the types of all others too."""
+        placed = {part.before.name if part.before else part.name for part in self.parts}
+        narrow = (part for part in recorded if self._is_narrow(part) and part.name not in placed)
+        orphans = (part for part in narrow if all(file.name not in self._files for file in part.inputs))
+        return [self.maker.copy(part, part.inputs) for part in orphans if self._outlives(part) and self._can_copy(part)]
+
+    def _in_format(self, name: str) -> str:
+        return f"{stem_of(name)}.{self._spec.format}"
+
+
+def stem_of(name: str) -> str:
+    """A part's name without its format, and without the run that a Delta table's parts name."""
+    return RUN_TAG.sub("", name).rpartition(".")[0]
+
+
+def _emptied(before: Iterable[Entry], now: Iterable[Entry]) -> set[str]:
+    return {file.name for file in before if file.size} & {file.name for file in now if not file.size}
+
+
+def _text(value: Value) -> str | None:
+    return value.text if isinstance(value, TypedText) else None if value is None else str(value)
+
+
+def _are_consecutive(spans: Sequence[Span | None]) -> bool:
+    known = [span for span in (Span(0, 0), *spans) if span is not None]
+    if len(known) <= len(spans):
+        return len(spans) == 1
+    return all(one.last == other.first <= other.last for one, other in pairwise(known))
