@@ -390,14 +390,15 @@ def open_bytes(
         return
     kind = SHARD if kind == "tar" else kind
     with (
-        _as_file(content) as path,
+        as_file(content) as path,
         closing(open_source(path, kind, rules=rules_of(signature), signature=signature, options=options)) as source,
     ):
         yield source
 
 
 @contextmanager
-def _as_file(content: bytes | memoryview) -> Iterator[str]:
+def as_file(content: bytes | memoryview) -> Iterator[str]:
+    """The path of a file with these bytes. What is opened meanwhile stays readable afterwards."""
     if platform.system() != "Linux":  # a local model on macOS, which has no files in memory
         with tempfile.NamedTemporaryFile() as named:
             named.write(content)

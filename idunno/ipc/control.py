@@ -264,6 +264,7 @@ class RowCount(msgspec.Struct, frozen=True, tag="counted"):
     plan: bytes = b""  # models/plans.py
     whole_rows: int = 0  # as in PlanDone
     signature: Signature | None = None  # set if the job's rows settled whether the model's rows may be batched
+    file_rows: list[int | str] = []  # as in TaskResult
 
 
 class TaskResult(msgspec.Struct, frozen=True, tag="ran"):
@@ -325,6 +326,7 @@ class Direction(msgspec.Struct, frozen=True, tag="direction"):
     first_error: str = ""
     form: Any = None  # of a sample
     notes: CountedNotes = []  # of the part's encoder
+    file_rows: list[int | str] = []  # as in TaskResult
 
 
 class Replayed(msgspec.Struct, frozen=True, tag="replayed"):

@@ -74,6 +74,13 @@ class Piece(msgspec.Struct, frozen=True):
     delta_schema: bytes = b""  # of the Delta table that has the file
     deletion_vector: bytes = b""  # `span` counts only the rows that it leaves
     referenced: Referenced | None = None  # of a table with a column of media
+    left_out: dict[int, str] = {}  # the errors of those tables of a group that give no rows, by position
+    file_rows: list[Natural] = []  # of each table of a group, once an application has counted them
+
+    @property
+    def is_table_group(self) -> bool:
+        """Whether it holds several whole tables."""
+        return len(self.files) > 1 and self.kind in TABLE_KINDS
 
 
 class Types(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import io
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
@@ -53,12 +54,11 @@ def stored_form(stored: Any) -> Form:
     return stored if isinstance(stored, str) else Vector(stored_form(stored[0]), stored[1])
 
 
-class PartEncoder:
-    """The Encoder of one part. Equal rows give equal bytes, however they were divided into chunks,
-    so that two attempts of a task write the same part."""
+class PartRows:
+    """Makes tables with a part's columns from the results of a split's rows."""
 
     def __init__(self, scoring: Scoring, labels: Sequence[str]) -> None:
-        self._scoring = scoring
+        self._scoring, self._name = scoring, scoring.piece.files[0][0]
         keys = {key.casefold() for key in scoring.piece.partition if key not in scoring.piece.outer}
         fields = schema_of(scoring.types.kept)
         self._kept = [
@@ -76,28 +76,24 @@ class PartEncoder:
             late=self._late,
             reserved=list(keys),
         )
-        schema = self._builder.schema
-        self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(schema))))
         deleted = deleted_rows(scoring.piece.deletion_vector)
         self._gaps = deleted - np.arange(len(deleted))  # how many rows are left before each deleted one
-        if scoring.piece.referenced is not None and any("binary" in str(one.type) for one in self._kept):
-            self._group_rows = MEDIA_GROUP_ROWS
-        self._tables: list[pa.Table] = []
-        self._sink = io.BytesIO()
-        self._writer: Any = None
+        self.schema = self._builder.schema
+        has_bytes = any("binary" in str(one.type) for one in self._kept)
+        self.repeats_media = scoring.piece.referenced is not None and has_bytes
         self.notes = Notes()
         self.unread = 0  # rows that never reached the model
         self.first_error = ""  # of those
-        if scoring.spec.format == "delta":
-            schema = pa.schema({field.name: storable(field.name, field.type) for field in schema})
-        if scoring.spec.format in ("parquet", "delta"):
-            self._writer = writers.parquet_writer(self._sink, schema)
-        elif scoring.spec.format == "csv":
-            self._writer = writers.batch_writer(self._sink, "csv", schema, scoring.spec.escape_formulas)
 
-    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any, versions: Any = None) -> Iterator[bytes]:
-        """Add rows, and yield the bytes of each complete row group. An application gives each
-        row's version in `versions`. Raises InvalidArgument if a column does not fit its type."""
+    def of_file(self, name: str) -> PartRows:
+        """For one table of a group, with notes and counts of its own."""
+        own = copy.copy(self)
+        own._name, own.notes, own.unread, own.first_error = name, Notes(), 0, ""
+        return own
+
+    def table(self, ids: Sequence[RowId], found: Results, kept: Any, versions: Any = None) -> pa.Table:
+        """An application gives each row's version in `versions`. Raises InvalidArgument if a column
+        does not fit its type."""
         count, errors = len(ids), {at: bad.error for at, bad in found.errors.items()}
         unread = [bad.error for _, bad in sorted(found.errors.items()) if not isinstance(bad, Rejected)]
         self.unread += len(unread)
@@ -106,22 +102,10 @@ class PartEncoder:
         leading, late = columns[: len(self._kept)] or self._ids(ids), columns[len(self._kept) :]
         version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version) if versions is None else versions)
         try:
-            self._tables.append(self._builder.build(_stored_values(count, found), errors, leading, [version], late))
+            return self._builder.build(_stored_values(count, found), errors, leading, [version], late)
         except OutputMisfit as error:
             advice = "give that output a type with --schema, as in score=float64 or tags=string[]"
             raise InvalidArgument(f"{error}: {advice}") from None
-        while sum(map(len, self._tables)) >= self._group_rows:
-            self._write_group()
-            yield self._written()
-
-    def finish(self) -> Iterator[bytes]:
-        if any(map(len, self._tables)):
-            self._write_group()
-        for note in self._writer.finish() if self._scoring.spec.format == "csv" else ():
-            self.notes.add(note)
-        if self._writer is not None:
-            self._writer.close()
-        yield self._written()
 
     def check_some_fit(self, rows: int) -> None:
         """Check that some of the split's `rows` have reached the model. Raises InvalidArgument."""
@@ -134,7 +118,7 @@ class PartEncoder:
         """The columns `file` and `row`."""
         if not isinstance(ids, range):
             return [arrow_arrays.of_strings(list(map(str, ids))), arrow_arrays.of_numbers(np.zeros(len(ids), np.int64))]
-        name = arrow_arrays.of_strings([self._scoring.piece.files[0][0]])[0]
+        name = arrow_arrays.of_strings([self._name])[0]
         rows = np.arange(ids.start, ids.stop)
         return [pa.repeat(name, len(ids)), arrow_arrays.of_numbers(rows + self._gaps.searchsorted(rows, "right"))]
 
@@ -171,13 +155,59 @@ class PartEncoder:
         is_given = field.name in self._scoring.spec.schema or field.name in self._scoring.piece.partition
         return as_fixed(field.name, column, field.type, may_cast=is_json_text or is_given)
 
+
+class PartWriter:
+    """Writes the tables of PartRows. Equal rows give equal bytes, however they were divided into
+    tables, so that two attempts of a task write the same part."""
+
+    def __init__(self, scoring: Scoring, rows: PartRows) -> None:
+        schema, self._format = rows.schema, scoring.spec.format
+        self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(schema))))
+        if rows.repeats_media:
+            self._group_rows = MEDIA_GROUP_ROWS
+        self._tables: list[pa.Table] = []
+        self._unwritten = 0  # their rows
+        self._sink = io.BytesIO()
+        self._writer: Any = None
+        if self._format == "delta":
+            schema = pa.schema({field.name: storable(field.name, field.type) for field in schema})
+        if self._format in ("parquet", "delta"):
+            self._writer = writers.parquet_writer(self._sink, schema)
+        elif self._format == "csv":
+            self._writer = writers.batch_writer(self._sink, "csv", schema, scoring.spec.escape_formulas)
+
+    def check(self, table: pa.Table) -> None:
+        """Raises the InvalidArgument that writing it would, possibly much later."""
+        if self._format == "delta" and table.schema != self._writer.schema:
+            for batch in table.to_batches():
+                as_stored(batch, self._writer.schema)
+
+    def add(self, table: pa.Table) -> Iterator[bytes]:
+        """Yield the bytes of each complete row group."""
+        self._tables.append(table)
+        self._unwritten += len(table)
+        while self._unwritten >= self._group_rows:
+            self._write_group()
+            yield self._written()
+
+    def finish(self, notes: Notes) -> Iterator[bytes]:
+        """Yield the remaining bytes, and add the format's notes."""
+        if self._unwritten:
+            self._write_group()
+        for note in self._writer.finish() if self._format == "csv" else ():
+            notes.add(note)
+        if self._writer is not None:
+            self._writer.close()
+        yield self._written()
+
     def _write_group(self) -> None:
         table = pa.concat_tables(self._tables)
         self._tables = [table.slice(min(len(table), self._group_rows))]
+        self._unwritten = len(self._tables[0])
         for batch in table.slice(0, self._group_rows).combine_chunks().to_batches():
             if self._writer is None:
                 self._sink.writelines(_json_lines(batch))
-            elif self._scoring.spec.format == "delta":
+            elif self._format == "delta":
                 self._writer.write(as_stored(batch, self._writer.schema))
             else:
                 self._writer.write(batch)
@@ -188,6 +218,21 @@ class PartEncoder:
         self._sink.seek(0)
         self._sink.truncate()
         return content
+
+
+class PartEncoder(PartRows):
+    """The Encoder of one part."""
+
+    def __init__(self, scoring: Scoring, labels: Sequence[str]) -> None:
+        super().__init__(scoring, labels)
+        self._writer = PartWriter(scoring, self)
+
+    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any, versions: Any = None) -> Iterator[bytes]:
+        """Add rows as in `table`, and yield the bytes of each complete row group."""
+        yield from self._writer.add(self.table(ids, found, kept, versions))
+
+    def finish(self) -> Iterator[bytes]:
+        return self._writer.finish(self.notes)
 
 
 def _json_lines(batch: pa.RecordBatch) -> Iterator[bytes]:

@@ -25,6 +25,7 @@ from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines
 from idunno.inputs.tables.typed import Typed
+from idunno.jobs.datasets.notes import sentences
 from idunno.jobs.datasets.pieces import GROUPED, Piece, Referenced
 from idunno.models.columns import listed
 from idunno.models.options import Options
@@ -129,6 +130,12 @@ def _may_lack(name: str) -> str:
 def note_gaps(reader: Reader, names: Sequence[str]) -> None:
     notes = (f"the column {name} is null in the files that lack it" for name in names)
     reader.note = join_notes(reader.note, *notes)
+
+
+def notes_of(reader: Reader) -> list[str]:
+    """The notes of all layers, which may have got more while they were read."""
+    inner = notes_of(reader.source) if isinstance(reader, Layer) else []
+    return list(dict.fromkeys([*inner, *sentences(reader.note)]))
 
 
 def check_columns(own: Collection[object], fixed: Collection[object], *, is_frame: bool = False) -> None:

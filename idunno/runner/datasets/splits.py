@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Layer, Reader
 from idunno.ipc.control import Count, RowCount, Run, TaskResult
-from idunno.jobs.datasets.notes import sentences
 from idunno.jobs.datasets.pieces import Scoring, options_of
 from idunno.models import options, plans
 from idunno.models.plans import Plan
@@ -19,7 +18,8 @@ from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import hold_to
 from idunno.runner.datasets.interaction import SpotChecks, checked, plan_of
 from idunno.runner.datasets.parts import PartEncoder
-from idunno.runner.datasets.reading import SplitReader
+from idunno.runner.datasets.reading import SplitReader, notes_of
+from idunno.runner.datasets.table_groups import TableGroup
 from idunno.runner.encoders.blocks import BlockEncoder
 from idunno.runner.interface.model import Observer
 from idunno.runner.jobs import verdicts
@@ -33,8 +33,11 @@ class Splits:
     def __init__(self, tasks: Tasks) -> None:
         self._tasks = tasks
         self._open: dict[str, SplitReader] = {}
+        self._groups: dict[str, TableGroup] = {}
 
     def count(self, model: BatchedModel, request: Count, scoring: Scoring) -> RowCount:
+        if scoring.piece.is_table_group:
+            return self._group(model, request.path, scoring).count(model, scoring)
         reader = self._reader(model, request.path, scoring)
         plan, rows = self._plan(model, reader, scoring), reader.count()
         if plan.one_call:
@@ -44,12 +47,14 @@ class Splits:
         return RowCount(rows, rules_of(model.signature), plan=plans.encode(plan))
 
     def run(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> TaskResult:
+        if scoring.piece.is_table_group:
+            return self._run_group(model, request, scoring, observer)
         reader = self._reader(model, request.path, scoring)
         part = None if request.skipped else PartEncoder(scoring, column_labels(model.signature))
         encoder = part or BlockEncoder(columnar=True, typed=options.decode(request.options).typed)
         task = Task(self._tasks, model, request, reader, observer)
         ran = task.run(encoder if scoring.spec.per_file else SpotChecks(encoder, task, model, reader))
-        for sentence in _reader_notes(reader):
+        for sentence in notes_of(reader):
             task.notes.add(sentence)
         task.notes.extend(part.notes.counted() if part else [])
         if (request.first, request.last) == (0, reader.count()):  # else poison rows are being searched
@@ -57,6 +62,19 @@ class Splits:
             if part is not None:
                 part.check_some_fit(reader.count())
         return replace(ran, notes=task.notes.counted())
+
+    def _run_group(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> TaskResult:
+        group = self._group(model, request.path, scoring)
+        ran = group.run(self._tasks, model, request, scoring, observer)
+        if (request.first, request.last) == (0, group.rows(scoring.piece)):
+            self._close()
+        return ran
+
+    def _group(self, model: BatchedModel, path: str, scoring: Scoring) -> TableGroup:
+        if path not in self._groups:
+            self._close()
+            self._groups[path] = self._tasks.in_thread(partial(TableGroup, path, scoring, model.signature))
+        return self._groups[path]
 
     def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring) -> Plan:
         spec, verdict = scoring.spec, scoring.types.verdict
@@ -80,9 +98,5 @@ class Splits:
     def _close(self) -> None:
         while self._open:
             self._open.popitem()[1].close()
-
-
-def _reader_notes(reader: Reader) -> list[str]:
-    """The notes of all layers, which may have got more while they were read."""
-    inner = _reader_notes(reader.source) if isinstance(reader, Layer) else []
-    return list(dict.fromkeys([*inner, *sentences(reader.note)]))
+        while self._groups:
+            self._groups.popitem()[1].close()

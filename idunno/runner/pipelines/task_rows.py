@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from itertools import accumulate, groupby
 from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.formats import typed_cells
 from idunno.formats.values import Values, as_columns, as_list, concatenate, take
 from idunno.inputs.common.rows import Array, Bad
 from idunno.ipc.control import Direct, Direction
-from idunno.jobs.datasets.notes import CountedNotes
+from idunno.jobs.datasets.notes import CountedNotes, Notes
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.jobs.pipeline import common_labels
 from idunno.models import options, results
@@ -59,6 +61,8 @@ class TaskRows:
         self._is_good = np.ones(self.count, bool)
         self._notes: CountedNotes = []
         self._kept: list[Block] = []
+        self._file_rows: list[int | str] = []  # as in TaskResult
+        self._dropped_errors = 0  # of rows whose file has failed
 
     def good(self, rows: Array) -> Array:
         """Those of the rows that have no error."""
@@ -79,9 +83,15 @@ class TaskRows:
         if request.split is not None and request.is_sample:
             return replace(done, form=_sampled_form(request.split, blocks))
         with TaskOutput(request.out_path, inline=0) as out:
-            for content in self._stored(blocks) if request.split is None else self._part(request.split, blocks):
+            for content in self._encoded(blocks):
                 out.write(content)
-        return replace(done, size=out.size, notes=self._notes)
+        errors = done.errors - self._dropped_errors
+        return replace(done, size=out.size, errors=errors, notes=self._notes, file_rows=self._file_rows)
+
+    def _encoded(self, blocks: Blocks) -> Iterator[bytes]:
+        if (split := self._request.split) is None:
+            return self._stored(blocks)
+        return self._group_part(split, blocks) if split.piece.is_table_group else self._part(split, blocks)
 
     def _blocks(self, outputs: StageOutputs) -> Blocks:
         first = 0
@@ -103,24 +113,57 @@ class TaskRows:
             yield from (lines for block in whole for lines in results.lines(block))
 
     def _part(self, scoring: Scoring, blocks: Blocks) -> Iterator[bytes]:
-        import pyarrow as pa
-
         from idunno.runner.datasets.parts import PartEncoder
 
-        pipeline = self._request.pipeline
-        signatures = dict(zip(pipeline.steps, self._request.signatures, strict=True))
-        encoder = PartEncoder(scoring, common_labels(signatures[step] for step in pipeline.labelling))
+        encoder = PartEncoder(scoring, self._labels())
         for block, found in blocks:
-            try:
-                kept = pa.ipc.open_stream(block.kept).read_all() if block.kept else pa.table({})
-                kept.validate(full=True)
-            except (pa.ArrowException, OSError) as error:
-                raise ModelFailed(f"{pipeline.where(1)}: the kept columns cannot be read: {error}") from error
             ids, at = block.ids or range(block.first, block.first + block.count), block.first - self.first
-            yield from encoder.add(at, ids, found, kept, self.versions[at : at + block.count])
+            yield from encoder.add(at, ids, found, self._kept_table(block), self.versions[at : at + block.count])
         yield from encoder.finish()
         encoder.check_some_fit(self.count)
         self._notes = encoder.notes.counted()
+
+    def _group_part(self, scoring: Scoring, blocks: Blocks) -> Iterator[bytes]:
+        """The part of several tables, without those that do not fit. No block has rows of two."""
+        from idunno.runner.datasets.parts import PartRows, PartWriter
+
+        piece, part, notes = scoring.piece, PartRows(scoring, self._labels()), Notes()
+        writer, starts = PartWriter(scoring, part), [0, *accumulate(piece.file_rows)]
+        self._file_rows = [piece.left_out.get(at, count) for at, count in enumerate(piece.file_rows)]
+        for at, of_file in groupby(blocks, lambda pair: bisect_right(starts, pair[0].first) - 1):
+            own, rows, tables = part.of_file(piece.files[at][0]), range(starts[at], starts[at + 1]), []
+            try:
+                for block, found in of_file:
+                    ids = range(block.first - rows.start, block.first - rows.start + block.count)
+                    versions = self.versions[block.first : block.first + block.count]
+                    tables.append(own.table(ids, found, self._kept_table(block), versions))
+                    writer.check(tables[-1])
+                own.check_some_fit(len(rows))
+            except InvalidArgument as error:
+                self._file_rows[at] = str(error)
+                self._dropped_errors += sum(row in self.errors for row in rows)
+                continue
+            notes.extend(own.notes.counted())
+            yield from (content for table in tables for content in writer.add(table))
+        yield from writer.finish(notes)
+        self._notes = notes.counted()
+
+    def _labels(self) -> Sequence[str]:
+        pipeline = self._request.pipeline
+        signatures = dict(zip(pipeline.steps, self._request.signatures, strict=True))
+        return common_labels(signatures[step] for step in pipeline.labelling)
+
+    def _kept_table(self, block: Block) -> Any:
+        """Raises ModelFailed."""
+        import pyarrow as pa
+
+        try:
+            kept = pa.ipc.open_stream(block.kept).read_all() if block.kept else pa.table({})
+            kept.validate(full=True)
+        except (pa.ArrowException, OSError) as error:
+            where = self._request.pipeline.where(1)
+            raise ModelFailed(f"{where}: the kept columns cannot be read: {error}") from error
+        return kept
 
 
 def _as_result(values: Values) -> Values:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import accumulate
@@ -9,7 +10,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
+from idunno.base.tasks import for_each
 from idunno.formats import commit_markers, table_parts
 from idunno.formats.detection import HEAD_BYTES
 from idunno.formats.members import media_of
@@ -137,13 +139,41 @@ class Source(NamedTuple):
         """Hold a copy of the piece and of the files that it names: its path, and what it holds."""
         piece = await self.with_vector(piece)
         async with self.scratch.file() as path:
-            await self.copy(files, piece, path)
+            if piece.is_table_group:
+                piece = replace(piece, left_out=await self._copy_tables(files, path))
+            else:
+                await self.copy(files, piece, path)
             local = self.scratch.disk.local_path(path)
             if self.check_reference is None:
                 yield local, piece
                 return
             async with self.scratch.file() as target:
                 yield local, await self._with_referenced(piece, local, target, is_sample)
+
+    async def _copy_tables(self, files: Sequence[Entry], path: str) -> dict[int, str]:
+        """Copy whole files one after another. Returns the errors of those that cannot be read."""
+        stored, errors = [self._stored(file) for file in files], dict[int, str]()
+        offsets = list(accumulate((file.size for file in files), initial=0))
+        by_folder: dict[str, list[int]] = defaultdict(list)
+        for at, file in enumerate(stored):
+            by_folder[file.folder].append(at)
+
+        async def fetch(positions: list[int]) -> None:
+            """Halving finds the files at fault."""
+            copies = [Copy(stored[at].entry, 0, files[at].size, offsets[at]) for at in positions]
+            try:
+                for at in positions:
+                    self._check_exists(stored[at])
+                await self.store.fetch(stored[positions[0]].folder, copies, path)
+            except (Conflict, InvalidArgument, NotFound, PermissionDenied) as error:
+                if len(positions) == 1:
+                    errors[positions[0]] = str(error)
+                else:
+                    await fetch(positions[: len(positions) // 2])
+                    await fetch(positions[len(positions) // 2 :])
+
+        await for_each(list(by_folder.values()), fetch, references.CALLS_AT_ONCE)
+        return errors
 
     async def _with_referenced(self, piece: Piece, local: str, target: str, is_sample: bool) -> Piece:
         """A sample, which begins at the table's first row, is cut off after a few files."""
@@ -182,7 +212,7 @@ class Source(NamedTuple):
         return rows, await references.locate(self.store, folder, list(rows)[:most], bytes_max, self.check_reference)
 
     async def copy(self, files: Sequence[Entry], piece: Piece, path: str) -> None:
-        """Make `path` hold the piece."""
+        """Make `path` hold the piece, which is no group of tables."""
         file = files[0]
         if self.kind in GROUPED:
             wanted = [one for one, (_, size) in zip(files, piece.files, strict=True) if size > 0]
@@ -263,15 +293,21 @@ class Source(NamedTuple):
         )
 
     async def _fetch_ranges(self, file: Entry, ranges: Sequence[tuple[int, int]], path: str) -> None:
-        stored = self.delta.files[file.name].stored if self.delta else StoredFile(self.folder, file)
-        await self._fetch_stored(stored, [(start, end, start) for start, end in ranges if start != end], path)
+        places = [(start, end, start) for start, end in ranges if start != end]
+        await self._fetch_stored(self._stored(file), places, path)
 
-    async def _fetch_stored(self, file: StoredFile, ranges: Sequence[tuple[int, int, int]], path: str) -> None:
+    def _stored(self, file: Entry) -> StoredFile:
+        return self.delta.files[file.name].stored if self.delta else StoredFile(self.folder, file)
+
+    def _check_exists(self, file: StoredFile) -> None:
         if self.delta and file.entry.version == ABSENT:
             raise InvalidArgument(
                 f"the table's log names {file.folder}{file.entry.name}, which does not exist: restore it, or run "
                 "FSCK REPAIR TABLE"
             )
+
+    async def _fetch_stored(self, file: StoredFile, ranges: Sequence[tuple[int, int, int]], path: str) -> None:
+        self._check_exists(file)
         await self._replace(folder=file.folder)._fetch([Copy(file.entry, *one) for one in ranges], path)
 
     async def _fetch(self, copies: Sequence[Copy], path: str) -> None:

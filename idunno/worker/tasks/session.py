@@ -99,7 +99,8 @@ class ModelSession:
             result = await run_task(processes, request, suspects)
         if not request.only_timed:
             self._host.cost.record(result.timing)
-        if (returned := result.done + result.errors) != len(rows):
+        is_group = request.split is not None and request.split.piece.is_table_group  # its files may fail alone
+        if (returned := result.done + result.errors) != len(rows) and not (is_group and result.file_rows):
             model = self._host.key[0]
             raise ModelFailed(f"the process of model {model} returned {returned} rows for a task of {len(rows)}")
         return result

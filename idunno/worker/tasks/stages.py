@@ -77,6 +77,13 @@ class PassResult(NamedTuple):
     largest_bytes: int  # of a model's output
 
 
+class FilesFailed(Exception):
+    """A model has left out more tables of a group, so the others' rows have new numbers."""
+
+    def __init__(self, errors: dict[int, str]) -> None:
+        self.errors = errors  # by position
+
+
 class Stages:
     """The Scorer of an application's job."""
 
@@ -128,6 +135,8 @@ class Stages:
             return await director.sample(FixOutputs(sampled, spec, request.keys), timeout_s=self._context.task_limit_s)
 
     async def score(self, file: InputFile) -> TaskResult:
+        if file.split is not None and file.split.piece.is_table_group:
+            return await self._score_tables(file, file.split)
         if file.split is None:
             inputs = [StepInput(file, count.queries, count) for count in self.reader_counts()]
             rows = range(self._lease.first, self._lease.last)
@@ -140,6 +149,48 @@ class Stages:
             self._state.times.queries = len(rows)
         result, _, self._state.stage_bytes = await self._pass(file, inputs, rows)
         return result
+
+    async def _score_tables(self, file: InputFile, split: Scoring) -> TaskResult:
+        """Score a group of tables, without those that any reader fails on."""
+        while True:
+            try:
+                split, inputs = await self._table_inputs(file, split)
+                self._state.times.queries = rows = inputs[0].rows
+                result, _, self._state.stage_bytes = await self._pass(replace(file, split=split), inputs, range(rows))
+                return result
+            except FilesFailed as failed:
+                split = replace(split, piece=replace(split.piece, left_out=split.piece.left_out | failed.errors))
+
+    async def _table_inputs(self, file: InputFile, split: Scoring) -> tuple[Scoring, list[StepInput]]:
+        """The split with each table's rows, and its copy for each reader. Raises FilesFailed."""
+        inputs, errors, first = list[StepInput](), dict[int, str](), list[int]()
+        for step, own in enumerate(self._reader_files(file, split)):
+            async with self._session(step) as session:
+                count = await self._count(session, step, own)
+            found = self._checked_file_rows(step, split, count.file_rows)
+            counts = [rows if isinstance(rows, int) else 0 for rows in found]
+            first = first or counts
+            for at, rows in enumerate(found):
+                if at not in split.piece.left_out and rows != first[at]:
+                    error = rows if isinstance(rows, str) else f"it read {first[at]} rows as {rows}"
+                    errors.setdefault(at, f"{self._where(step)}: {error}")
+            inputs.append(StepInput(own, sum(first), count))
+        if errors:
+            raise FilesFailed(errors)
+        return replace(split, piece=replace(split.piece, file_rows=first)), inputs
+
+    def _checked_file_rows(self, step: int, split: Scoring, found: list[int | str]) -> list[int | str]:
+        if len(found) != len(split.piece.files) or any(isinstance(rows, int) and rows < 0 for rows in found):
+            raise ModelFailed(f"{self._where(step)}: its process has miscounted the rows of a group of files")
+        return found
+
+    def _check_files(self, step: int, split: Scoring | None, output: TaskResult) -> None:
+        """Raises FilesFailed if a reader has left out tables while it ran."""
+        if split is not None and split.piece.is_table_group:
+            found = enumerate(self._checked_file_rows(step, split, output.file_rows))
+            new = {at: rows for at, rows in found if isinstance(rows, str) and at not in split.piece.left_out}
+            if new:
+                raise FilesFailed({at: f"{self._where(step)}: {error}" for at, error in new.items()})
 
     async def _count_readers(self, file: InputFile) -> list[RowCount]:
         """Count a stored input with each reader. Raises InvalidArgument unless they agree."""
@@ -155,15 +206,18 @@ class Stages:
             raise InvalidArgument(f"the models read different numbers of rows ({found}): give a table with a header")
         return counts
 
-    async def _split_inputs(self, file: InputFile, split: Scoring) -> list[StepInput]:
+    def _reader_files(self, file: InputFile, split: Scoring) -> list[InputFile]:
         """A split for each reader, with that reader's types and parameters."""
         if len(split.types.readers) != len(self._pipeline.readers):
             raise InvalidArgument("the types in the manifest are damaged: choose another output")
         each = (replace(types, has_header=split.types.has_header) for types in split.types.readers)
-        first, *others = (
+        return [
             replace(file, split=replace(split, types=types, spec=replace(split.spec, params=params)))
             for types, params in zip(each, self._reader_params(split.spec.params), strict=True)
-        )
+        ]
+
+    async def _split_inputs(self, file: InputFile, split: Scoring) -> list[StepInput]:
+        first, *others = self._reader_files(file, split)
         async with self._session(0) as session:
             count = await self._count(session, 0, first)
         return [StepInput(first, count.queries, count), *(StepInput(other, count.queries) for other in others)]
@@ -225,6 +279,7 @@ class Stages:
                 last_step = call.step
                 if call.step < len(inputs):
                     output, call_s = await self._call(call, inputs[call.step], rows, out)
+                    self._check_files(call.step, file.split, output)
                 else:
                     written = InputFile(await set_aside(), call.kind, call.options, row_s=file.row_s)
                     output, call_s = await self._call(
@@ -235,9 +290,10 @@ class Stages:
                 largest = max(largest, output.size)
                 request = Continue("", output.content) if output.content else Continue(await set_aside())
         timing = timing_of([(round(took_s * 1e6 / len(rows)), len(rows))] if rows else [])
-        result = TaskResult(len(rows) - direction.errors, direction.errors, direction.size, timing)
+        written_rows = sum(one for one in direction.file_rows or [len(rows)] if isinstance(one, int))
+        result = TaskResult(written_rows - direction.errors, direction.errors, direction.size, timing)
         notes.extend(direction.notes)
-        return PassResult(replace(result, notes=notes.counted()), direction, largest)
+        return PassResult(replace(result, notes=notes.counted(), file_rows=direction.file_rows), direction, largest)
 
     async def _call(
         self, call: StepCall, source: StepInput, rows: range, out: str, offset: int = 0
@@ -271,8 +327,7 @@ class Stages:
     async def _session(self, number: int, offset: int = 0) -> AsyncIterator[ModelSession]:
         """Hold a slot and a process for a step, whose stage is named in errors. `offset`: as in
         `ModelSession.run`."""
-        step = self._pipeline.steps[number]
-        host, where = self._state.host(*step.key), self._pipeline.where(step.stage, step)
+        host, where = self._state.host(*self._pipeline.steps[number].key), self._where(number)
         opening = open_session(self._state, host, is_one_call=self._is_whole, has_steps=host.is_stepwise)
         try:
             async with self._state.slot(host), opening as session:
@@ -285,6 +340,10 @@ class Stages:
             raise
         except InvalidArgument as error:
             raise InvalidArgument(f"{where}: {error}") from error
+
+    def _where(self, number: int) -> str:
+        step = self._pipeline.steps[number]
+        return self._pipeline.where(step.stage, step)
 
     def _reader_params(self, given: dict[str, Any]) -> list[dict[str, Any]]:
         return params_by_step(self._pipeline, self._signatures, given)[: len(self._pipeline.readers)]
