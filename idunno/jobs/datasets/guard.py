@@ -59,6 +59,12 @@ class Guard:
                 raise InvalidArgument(
                     f"{results} have other output columns or types than the model gives: {self.advice()}"
                 )
+        orphans = sum(part.rows for part in self._done if part.inputs[0].name not in self._files)
+        if last.is_delta and orphans and not self._spec.delete and _key_names(last) != _key_names(manifest):
+            raise InvalidArgument(
+                f"--no-delete keeps {orphans:,} earlier results, but the input now has other partition keys than "
+                f"their Delta table: {ELSEWHERE}"
+            )
         return f"earlier results outside --where stay as they are (parts: {outside:,})" if outside else ""
 
     def check_losses(self, planned: Manifest, earlier: Earlier) -> str:
@@ -137,6 +143,11 @@ class Guard:
         is_same_kind = self._last.options.get("input_format") == self._inputs.kind
         absent = [file.name for file in part.inputs if file.name not in self._files]
         return any(not self._spec.delete or not is_same_kind or name in self._inputs.listed for name in absent)
+
+
+def _key_names(manifest: Manifest) -> set[str]:
+    keys = manifest.options.get("hive_keys")
+    return {str(key).rpartition(": ")[0] for key in keys} if isinstance(keys, list) else set()
 
 
 def _rewrite_cause(part: Part, earlier: Earlier) -> str:

@@ -170,6 +170,9 @@ def _guessed_inputs(
             f"skipped files that are not .txt: {listed(others)}" if others else "",
         )
     elif not kind:
+        if any(kind_of_name(file.name) in _TABLES for file in files):
+            parts = [file for file in files if not _is_stray(file.name)]
+            files, skipped = parts, join_notes(skipped, _others_note("skipped files that are not tables", files, parts))
         files, note, dead = (files, "", ()) if is_one else _tables(listing, files, selection)
         names.difference_update(dead)
         kind = _table_kind(url, files)
@@ -238,10 +241,12 @@ def _grouped_kind(files: Sequence[Entry], signature: Signature | None, is_one: b
         return ""
     kinds = {kind_of_name(file.name) for file in files}
     has_images = "image" in kinds or (kinds == {None} and signature.inputs[0].meaning == IMAGE)
-    if takes_files(signature) or (has_images and "parquet" not in kinds):
-        return "media"
-    are_texts = kinds != {None} and all(_is_text(file) or not kind_of_name(file.name) for file in files)
-    return "documents" if are_texts and not is_one and takes_text(signature) else ""
+    are_texts = any(map(_is_text, files)) and all(
+        _is_text(one) or kind_of_name(one.name) in (None, "image") for one in files
+    )
+    if are_texts and not is_one and takes_text(signature) and not takes_files(signature):
+        return "documents"
+    return "media" if takes_files(signature) or (has_images and "parquet" not in kinds) else ""
 
 
 def _is_stray(name: str) -> bool:

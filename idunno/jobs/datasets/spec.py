@@ -12,7 +12,7 @@ NOTES_SHOWN: Final = 5
 """Of each run in a list of many."""
 COPIES_SINCE: Final = 9
 """The state machine version from which runs copy rows of earlier parts, group small tables, and
-follow the compaction of a Delta table."""
+continue a Delta output that was compacted."""
 _IN_VERSION_7: Final = frozenset(
     {"model", "input", "output", "keep", "keep_all", "column", "params", "format", "escape_formulas", "schema"}
     | {"per_file", "batch_size", "all", "retry_errors", "dry_run", "delete", "share_results", "retain"}

@@ -116,8 +116,7 @@ async def _without_spent_bundles(run: Run, found: Survey, earlier: Earlier) -> I
     while table is not None and last is not None and table.traced.bundles:
         is_same_recipe = last.is_fixed and (last.model, last.options) == (_model_name(run), _options(run, inputs, last))
         due = await _to_score(run, inputs, last, earlier) if is_same_recipe or run.spec.keep_history else inputs.files
-        spent = await run.runs.offload(partial(spent_bundles, inputs, due)) if run.can_copy else table.traced.bundles
-        if not spent:
+        if not (spent := await run.runs.offload(partial(spent_bundles, inputs, due))):
             break
         inputs = await inputs_of(run, table := table.without(spent))
     return inputs

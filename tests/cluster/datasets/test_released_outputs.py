@@ -1,15 +1,18 @@
-"""Outputs of release 0.4.0 are continued, before and after `idunno upgrade`."""
+"""Outputs of releases 0.4.0 and 0.5.0 are continued, before and after `idunno upgrade`."""
 
 from __future__ import annotations
 
 import json
 
 import pandas as pd
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from deltalake import DeltaTable, write_deltalake
 
 import idunno
 from tests.cluster.datasets.conftest import Lake
+from tests.cluster.datasets.housekeeping import copy_back, read_output
 from tests.cluster.harness import TOP
 from tests.cluster.membership.old_releases import Mixed, old_release
 
@@ -17,6 +20,8 @@ pytestmark = pytest.mark.cluster
 
 UNTYPED_KEYS_COMMIT = "5eb4f59e046e353c9e367288d37c86a4d3d7a3bb"
 """Release 0.4.0, the last that read boolean and date keys as text."""
+NO_DIGESTS_COMMIT = "d084fe5d0305b8439bd72b9f95eb5ee103095d04"
+"""Release 0.5.0, the last whose manifests know neither digests nor compaction."""
 KEYS = "city=Ulm/month=03/on=2026-03-01/vip=false"
 JOBS = [
     ("parquet", "cells", {"keep_all": True}),
@@ -68,3 +73,34 @@ def test_outputs_are_continued_with_the_same_types_unless_they_were_wrong(tmp_pa
             assert [nulls.run("cells").scored for _ in range(2)] == [1, 0]
         assert "NULL" not in nulls.table()["output"][0]
         assert "--schema vip=bool" in nulls.info.note
+
+
+def test_history_of_0_5_0_survives_the_upgrade_a_restore_and_compaction(tmp_path):
+    lake = Lake(None, tmp_path.resolve() / "lake")
+    lake.folder.mkdir()
+
+    def night(x):
+        """Returns how many files each output has scored."""
+        write_deltalake(lake.input, pa.table({"x": [x]}), mode="append")
+        with idunno.connect(cluster.directory) as lake.client:
+            options = {"keep_all": True, "keep_history": True}
+            scored = [lake.run(output=f"{one}/", format=one, **options).scored for one in ("parquet", "delta")]
+            lake.deploy("double")
+        return scored
+
+    with Mixed(1, old_release(tmp_path / "old", NO_DIGESTS_COMMIT)) as cluster:
+        with idunno.connect(cluster.directory) as client:
+            client.add_location(f"file://{lake.folder}/", write=f"file://{lake.folder}/")
+        assert night(1) == [1, 1]
+        for x, release in ((2, TOP), (3, cluster.old), (4, TOP)):
+            cluster.restart("n1", release)
+            assert night(x) == [1, 1]
+        cluster.command("upgrade")
+        for name in ("in", "delta"):
+            DeltaTable(lake.folder / name).optimize.compact()
+        for name in ("in", "parquet", "delta"):
+            copy_back(lake.folder / name)
+        assert night(5) == [1, 1]
+    for one in ("parquet", "delta"):
+        found = sorted((row["x"], row["model_version"]) for row in read_output(lake.folder / one, one))
+        assert found == [(x, x) for x in range(1, 6)]
