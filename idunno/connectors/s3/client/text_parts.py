@@ -9,8 +9,10 @@ import csv
 import io
 import json
 import re
+from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from itertools import chain
 from typing import IO, Final
 
@@ -20,6 +22,7 @@ from idunno.inputs.common import decompression
 from idunno.inputs.common.cells import is_missing, is_number
 from idunno.inputs.common.column_matching import fold_name, has_all_names
 from idunno.inputs.common.rows import MEMBER_BYTES_MAX
+from idunno.inputs.tables.escapes import AMBIGUOUS, Escapes, Quoting
 
 STEP_BYTES: Final = 4 * 1024 * 1024
 
@@ -105,21 +108,61 @@ def _cells_after(values: Sequence[object], separator: str) -> bytes:
 
 def _rows(part: Part, lines: Iterable[bytes], cells: bytes, separator: str, width: int) -> Iterator[bytes]:
     """Appends `cells` to each line that ends a record, which a line break in quotes does not."""
-    between = re.escape(separator.encode())
-    plain, strict, escaped = (
-        re.compile(rb'((QUOTED|(?!")[^SEP]*+)(SEP|\Z))*+'.replace(b"QUOTED", quoted).replace(b"SEP", between))
-        for quoted in (rb'"([^"]++|"")*+"[^SEP]*+', rb'"([^"]++|"")*+"', rb'"([^"\\]++|\\.|"")*+"[^SEP]*+')
-    )
-    is_open = False
-    for line in lines:
-        bare = line.removesuffix(b"\r")
-        if b'"' in line:
-            text = b'"' * is_open + bare
-            # Spark writes \" for a quote, but a Windows path may end in it too.
-            is_open = not (strict.fullmatch(text) or (escaped if b'\\"' in line else plain).fullmatch(text))
-        yield line if is_open else bare + cells if bare or width == 1 else bare
-    if is_open:  # the cell would swallow rows of the next part
-        raise InvalidArgument(f"{part.path} has a quotation mark that is never closed: correct it, or write Parquet")
+    for record in _Records(part, lines, separator, width):
+        bare = record.removesuffix(b"\r")
+        yield bare + cells if bare or width == 1 else bare
+
+
+class _Records:
+    """The records of a part, as a worker will find them. Raises InvalidArgument."""
+
+    def __init__(self, part: Part, lines: Iterable[bytes], separator: str, width: int) -> None:
+        self._part, self._lines, self._width = part, iter(lines), width
+        self._ahead: deque[bytes] = deque()  # lines that were read to judge an earlier one
+        self._escapes = Escapes(separator, partial(csv.reader, delimiter=separator, strict=True), spaced=False)
+        line = rb'(("(TEXT|"")*+"[^SEP]*+|(?!")[^SEP]*+)(SEP|\Z))*+'.replace(b"SEP", re.escape(separator.encode()))
+        self._plain, self._escaped = (re.compile(line.replace(b"TEXT", one)) for one in (rb'[^"]++', rb'[^"\\]++|\\.'))
+
+    def __iter__(self) -> Iterator[bytes]:
+        while (line := self._next()) is not None:
+            yield self._record(line) if b'"' in line else line
+
+    def _next(self) -> bytes | None:
+        return self._ahead.popleft() if self._ahead else next(self._lines, None)
+
+    def _record(self, first: bytes) -> bytes:
+        """Spark writes \\" for a quotation mark, but a Windows path may end in it too."""
+        taken = [first]
+        count = self._lines_until(self._plain, taken)
+        if any(b'\\"' in line for line in taken):
+            texts = (line.decode(errors="replace") + "\n" for line in self._from(taken))
+            verdict = self._escapes.judge(texts, self._width)
+            if verdict.quoting is Quoting.BOTH:
+                raise InvalidArgument(f"a record of {self._part.path} {AMBIGUOUS}")
+            count = self._lines_until(self._escaped, taken) if verdict.quoting is Quoting.NEITHER else verdict.lines
+        if not count:  # the cell would swallow rows of the next part
+            raise InvalidArgument(
+                f"{self._part.path} has a quotation mark that is never closed: correct it, or write Parquet"
+            )
+        self._ahead.extendleft(reversed(taken[count:]))
+        return b"\n".join(taken[:count])
+
+    def _lines_until(self, closed: re.Pattern[bytes], taken: list[bytes]) -> int:
+        """The record's lines, in a grammar that allows stray quotation marks. 0: it has no end."""
+        size = 0
+        for at, line in enumerate(self._from(taken)):
+            if b'"' in line and closed.fullmatch(b'"' * bool(at) + line.removesuffix(b"\r")):
+                return at + 1
+            if (size := size + len(line)) > MEMBER_BYTES_MAX:
+                break
+        return 0
+
+    def _from(self, taken: list[bytes]) -> Iterator[bytes]:
+        """These lines, and then later ones, which are added to them."""
+        yield from taken[:]
+        while (line := self._next()) is not None:
+            taken.append(line)
+            yield line
 
 
 def merge_json_lines(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
