@@ -15,6 +15,8 @@ ICEBERG_NOTE: Final = (
     "the input looks like a data file of an Iceberg table, whose metadata is not read, so deleted rows may be scored: "
     "export the table as plain Parquet"
 )
+INT96: Final = b"int96"
+"""In a field's metadata: its timestamps have no zone in Arrow, but are instants in UTC."""
 _NUMBERING_WRITERS: Final = ("parquet-cpp version", "parquet-cpp-arrow version 4.")
 """Before version 5, pyarrow gave ids to fields that had none."""
 
@@ -37,6 +39,15 @@ def open_parquet(file: IO[bytes], unit: str = "ns", metadata: Any = None) -> Any
         coerce_int96_timestamp_unit=unit,
         page_checksum_verification=True,
     )
+
+
+def marked_schema(parquet: Any) -> Any:
+    """The Arrow schema, in which each column with Spark's timestamps has the mark INT96."""
+    schema, paths = parquet.schema_arrow, [leaf.path for leaf in parquet.schema if leaf.physical_type == "INT96"]
+    for at, field in enumerate(schema if paths else ()):
+        if any(path == field.name or (field.type.num_fields and path.startswith(f"{field.name}.")) for path in paths):
+            schema = schema.set(at, field.with_metadata({**(field.metadata or {}), INT96: b""}))
+    return schema
 
 
 def is_signed(file: IO[bytes], parquet: Any) -> bool:

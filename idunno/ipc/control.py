@@ -126,6 +126,7 @@ class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
     options: bytes
     tail: int = 0  # the copy has the file's size, but only its magic and these last bytes
     finds_paths: bool = False  # in the piece's column of media, instead of the layout
+    wanted: bytes = b""  # an Arrow schema: find the kept columns whose values do not fit it, instead
 
 
 class OpenLog(msgspec.Struct, frozen=True, tag="open-log"):
@@ -147,6 +148,10 @@ class UniteKept(msgspec.Struct, frozen=True, tag="unite_kept"):
     of_files: list[bytes]
     spec: DatasetSpec
     is_new: bool  # no part has these types yet
+    keys: dict[str, str] = {}  # of the folders, each with the name of its type
+    can_widen: bool = False
+    misfits: dict[int, list[str]] = {}  # by position in `of_files`: the columns whose values need their types
+    final: list[str] = []  # the columns that must stay as they are, for the values of earlier parts
 
 
 class Rewrite(msgspec.Struct, frozen=True, tag="rewrite"):
@@ -282,12 +287,23 @@ class TaskResult(msgspec.Struct, frozen=True, tag="ran"):
     file_rows: list[int | str] = []  # of a group of tables: each one's rows, or why it was left out
 
 
+class Wanted(msgspec.Struct, frozen=True):
+    """Types to which the values of a file are compared."""
+
+    names: tuple[str, ...]
+    schema: bytes
+
+
 class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
     layout: Layout | None = None  # None: other bytes are needed, which are `ranges` if it is Parquet
     ranges: list[tuple[int, int]] = []  # with a layout: the bytes of Parquet that the piece's rows need
     paths: dict[str, int] = {}  # each with the first of the piece's rows that holds it
     kept: bytes = b""  # the response to UniteKept, with its note
     note: str = ""
+    converts: bool = False  # earlier parts need other types
+    doubts: dict[int, Wanted] = {}  # by position in `of_files`: wider columns, whose values may still fit
+    risks: Wanted | None = None  # the new types that may not hold the values of earlier parts
+    misfits: list[str] | None = None  # the response to `wanted`; None: the footer does not tell
 
 
 class LogOpened(msgspec.Struct, frozen=True, tag="log-opened"):

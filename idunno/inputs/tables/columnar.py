@@ -18,7 +18,14 @@ from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.base.text import join_notes
 from idunno.base.times import python_times
 from idunno.formats.detection import ARROW_STREAM, HEAD_BYTES
-from idunno.formats.parquet_files import ICEBERG_NOTE, check_not_encrypted, is_signed, looks_like_iceberg, open_parquet
+from idunno.formats.parquet_files import (
+    ICEBERG_NOTE,
+    check_not_encrypted,
+    is_signed,
+    looks_like_iceberg,
+    marked_schema,
+    open_parquet,
+)
 from idunno.inputs.common.column_matching import ColumnSpec, has_expected_name, match_columns
 from idunno.inputs.common.rows import (
     CELLS_AT_ONCE,
@@ -87,6 +94,8 @@ class Columnar(Reader):
         self._schema = schema
         self.convert: Callable[[Any], Any] = lambda table: table
         """Applied to each Arrow table with the model's columns."""
+        self.rezone_used = self.rezone_kept = self.convert
+        """Applied before that, also to rows that become Python values, and to the kept columns."""
         nested = {field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in index}
         kept_index = [name for name in sorted(index) if name in want.keep or want.keeps_index]
         want = replace(want, keep=tuple(name for name in want.keep if name not in index))
@@ -119,7 +128,7 @@ class Columnar(Reader):
         """The schema, and the rows of each group."""
         self._parquet = open_parquet(self._file)
         metadata = self._parquet.metadata
-        return self._parquet.schema_arrow, [metadata.row_group(at).num_rows for at in range(metadata.num_row_groups)]
+        return marked_schema(self._parquet), [metadata.row_group(at).num_rows for at in range(metadata.num_row_groups)]
 
     def _stored_columns(self) -> list[str]:
         """The file's own names of the columns that are read."""
@@ -234,19 +243,19 @@ class Columnar(Reader):
             return self.read(first, last, budget)
         with self._input_errors():
             table = self._table(first, last)
-        used = self.convert(table.select(self.used).replace_schema_metadata(self._metadata))
+        used = self.convert(self.rezone_used(table.select(self.used)).replace_schema_metadata(self._metadata))
         return Chunk(range(first, first + len(table)), ArrowRows(used), self._keep(table))
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         with self._input_errors():
             table = self._table(first, last)
             with python_times():
-                rows = table.select(self.used).to_pylist()
+                rows = self.rezone_used(table.select(self.used)).to_pylist()
         found = [self._objects.to_row(_with_integers(row) if self._has_text else row) for row in rows]
         return Chunk(range(first, first + len(table)), found, self._keep(table))
 
     def _keep(self, table: Any) -> Any:
-        return table.select(self._kept).replace_schema_metadata() if self._kept else None
+        return self.rezone_kept(table.select(self._kept)).replace_schema_metadata() if self._kept else None
 
     def close(self) -> None:
         self._later = None  # it refers to this reader, and the garbage collector seldom runs

@@ -5,7 +5,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import IO, Any, Final
+from typing import IO, Annotated, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -28,6 +28,7 @@ _BLANKS: Final = re.compile(r"\s*")
 _JSON_START: Final = re.compile(rb"""\{|(\[\s*)+([{"']|-?[\d.]+[, ]\s*-?[\d.])|\[[ \r]*\n""")
 """The start of valid or damaged JSON. It does not match text like "[deleted]" or "[1] See"."""
 _COMMENTED: Final = re.compile(rb"((//[^\n]*\n|/\*[^\0]*?\*/)\s*)[{\[]")
+_WHOLE: Final = int | Annotated[float, msgspec.Meta(multiple_of=1, gt=-(2**53), lt=2**53)] | None
 
 
 class NotJson(InvalidArgument):
@@ -69,12 +70,19 @@ class JsonLines(RecordFile):
 
     def first_values(self, names: set[str]) -> Iterator[Any]:
         """The kept columns of the blocks in which these kept fields first have a value."""
-        check, blocks = _decoder_of(names, are_null=True), self._blocks(self._first)
+        return self._first_other_than(type(None), names)
+
+    def first_fractions(self, names: set[str]) -> Iterator[Any]:
+        """The same for their first values that are not whole numbers."""
+        return self._first_other_than(_WHOLE, names)
+
+    def _first_other_than(self, usual: Any, names: set[str]) -> Iterator[Any]:
+        check, blocks = _decoder_of(names, usual), self._blocks(self._first)
         while names and (block := next(blocks, b"")):
             if not _passes(check, block):
                 yield (kept := self._objects.keep(map(self._value, block.splitlines())))
-                names = {name for name in names if kept[name].null_count == len(kept)}
-                check = _decoder_of(names, are_null=True)
+                names = {name for name in names if _are_all(usual, kept[name].to_pylist())}
+                check = _decoder_of(names, usual)
 
     def plan(self) -> Plan:
         return Plan(index=replace(self._index(), late_fields=self._objects.late))
@@ -118,13 +126,21 @@ def _passes(check: msgspec.json.Decoder[Any], block: bytes) -> bool:
     return True
 
 
-def _decoder_of(names: Iterable[str], *, are_null: bool = False) -> msgspec.json.Decoder[Any]:
-    """A decoder that skips the values of these fields, and fails at any other field. With
-    `are_null`, it skips the others, and fails at a value of these."""
+def _are_all(kind: Any, values: list[object]) -> bool:
+    try:
+        msgspec.convert(values, list[kind])
+    except msgspec.ValidationError:
+        return False
+    return True
+
+
+def _decoder_of(names: Iterable[str], kind: Any = msgspec.Raw) -> msgspec.json.Decoder[Any]:
+    """A decoder that skips the values of these fields, and fails at any other field. With a
+    `kind`, it skips the others, and fails at a value of these that has another type."""
     plain = (name for name in names if name.isprintable() and not {'"', "\\"} & set(name))  # as msgspec requires
     rename = {f"field{at}": name for at, name in enumerate(plain)}
-    fields = [(name, type(None) if are_null else msgspec.Raw, None) for name in rename]
-    record = msgspec.defstruct("Known", fields, rename=rename, forbid_unknown_fields=not are_null, gc=False)
+    fields = [(name, kind, None) for name in rename]
+    record = msgspec.defstruct("Known", fields, rename=rename, forbid_unknown_fields=kind is msgspec.Raw, gc=False)
     return msgspec.json.Decoder(record)
 
 

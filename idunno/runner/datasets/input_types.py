@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Container, Mapping, Sequence
+from functools import partial
+from shlex import quote
 from typing import Any, Final
 
 import pyarrow as pa
@@ -12,7 +15,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import join_notes
 from idunno.formats import cells
-from idunno.formats.arrow_types import common_type, converted, grown_type
+from idunno.formats.arrow_types import common_type, converted, grown_type, rezoned, zones_of
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.rows import base_of
 from idunno.inputs.tables.arrow_columns import NATIVE
@@ -41,23 +44,47 @@ def schema_of(content: bytes) -> Any:
     try:
         return pa.ipc.read_schema(pa.py_buffer(content)) if content else pa.schema([])
     except (pa.ArrowException, OSError) as error:
-        raise InvalidArgument("the types in the manifest are damaged: score all files again with --all") from error
+        raise InvalidArgument("the types in the manifest are damaged: restore it, or choose another output") from error
 
 
-def misfit(name: object, found: object, fixed: object) -> InvalidArgument:
-    found, fixed = (_SHOWN.get(str(kind), kind) for kind in (found, fixed))
-    return InvalidArgument(
-        f"the column {name!r} is {found} here, but {fixed} in the dataset: correct the file, give a type for all "
-        f"files with --schema {name}=TYPE, or detect the types again with --all"
-    )
+def shown_type(kind: object) -> str:
+    """It is short enough to leave room for the advice in a file's error."""
+    return textwrap.shorten(_SHOWN.get(str(kind), str(kind)), 120, placeholder=" ...")
 
 
-def as_fixed(name: str, column: Any, kind: Any, *, may_cast: bool) -> Any:
-    """`may_cast`: between text and other types too. Raises InvalidArgument."""
-    if (result := converted(column, kind)) is not None:
-        return result
-    if not may_cast:
-        raise misfit(name, column.type, kind)
+def difference(name: object, found: object, fixed: object) -> str:
+    return f"the column {name!r} is {shown_type(found)} here, but {shown_type(fixed)} in the dataset"
+
+
+def with_schema(name: object, kind: str, *, is_kept: bool) -> str:
+    """The advice to give a column a type. That of a kept one cannot change beside history."""
+    option = f"--schema {quote(f'{name}={kind}')}"
+    return f"choose another output, with {option}" if is_kept else f"give all files one type with {option}"
+
+
+def misfit(name: object, found: object, fixed: object, *, is_kept: bool) -> InvalidArgument:
+    """Of one of the model's columns."""
+    if zones := zone_advice(found, fixed):
+        return InvalidArgument(f"{difference(name, found, fixed)}: {zones}")
+    are_numbers = all(str(kind).lower().startswith(("int", "uint", "float", "double")) for kind in (found, fixed))
+    advice = with_schema(name, "float64" if are_numbers else "TYPE", is_kept=is_kept)
+    return InvalidArgument(f"{difference(name, found, fixed)}: correct the file, or {advice}")
+
+
+def zone_advice(found: object, fixed: object) -> str:
+    """It is "" unless only one of the types has times with a zone."""
+    if not isinstance(found, pa.DataType) or not isinstance(fixed, pa.DataType):
+        return ""
+    own, others = (set(map(bool, zones_of(kind))) for kind in (found, fixed))
+    return _zone_advice(has_zone=True in others) if own and others and own != others else ""
+
+
+def _zone_advice(*, has_zone: bool) -> str:
+    return f"write this file's times {'with' if has_zone else 'without'} a time zone, as the others have them"
+
+
+def as_given_type(name: str, column: Any, kind: Any) -> Any:
+    """The column cast by way of text, for a type that the user gives. Raises InvalidArgument."""
     import pyarrow.compute as pc
 
     text = cells.to_text(column.combine_chunks())
@@ -88,8 +115,8 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
         own, others = ("a", "none") if reader.has_header else ("no", "one")
         raise InvalidArgument(f"it has {own} header, but other files have {others}: give their columns with --names")
     reader.order_as(types.positional)
-    stored = schema_of(types.stored)
-    hold_parquet(reader, stored, given)
+    stored, kept = schema_of(types.stored), schema_of(types.kept)
+    hold_parquet(reader, stored, given, kept)
     if (typed := reader.typed) is None:
         return
     if rows := typed.observe(reader.rows, evidence := dict[Any, Any]()):
@@ -100,15 +127,19 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
         evidence[fixed.name].as_part(fixed, rows) if fixed.name in evidence else replace(fixed, nullable=True)
         for fixed in types.frame
     )
+    reader.schema = _with_nulls_of_file(reader, reader.schema)
     for at, (column, fixed) in enumerate(zip(reader.schema, types.frame, strict=True)):
+        is_kept = column.name in kept.names
         if signature.kind in ESTIMATORS and isinstance(reader.piece.partition.get(str(column.name)), str):
             continue  # a category may be 007 beside 12
         if column.type != fixed.type and not (takes_frame(signature) and dtype_of(column) == dtype_of(fixed)):
-            raise misfit(column.name, column.type, fixed.type)
+            raise misfit(column.name, column.type, fixed.type, is_kept=is_kept)
         if column.offset_s != fixed.offset_s:
-            raise InvalidArgument(f"the column {column.name!r} has a time zone in only some of the files")
+            advice = _zone_advice(has_zone=fixed.offset_s is not None)
+            raise InvalidArgument(f"the column {column.name!r} has a time zone in only some of the files: {advice}")
         if column.nullable != fixed.nullable and takes_frame(signature) and signature.kind not in ESTIMATORS:
-            _check_nullable(column.name, _native_type(stored, at) if fixed.type == NATIVE else fixed.type)
+            kind = _native_type(stored, at) if fixed.type == NATIVE else fixed.type
+            reader.note = join_notes(reader.note, _first_null_note(column.name, kind, is_kept=is_kept))
     known = {column.name for column in types.frame}
     reader.schema = (
         *(one if one.name in evidence else as_given(one, given.get(str(one.name), "")) for one in reader.schema),
@@ -148,35 +179,70 @@ def _native_type(stored: Any, at: int) -> str:
     return kind if kind.startswith(("Int", "UInt", "boolean")) else str(stored.types[at])
 
 
-def _check_nullable(name: object, kind: str) -> None:
-    """Beside a missing value, code would get floats for integers, and objects for booleans."""
-    if kind == "bool" or kind.startswith(("int", "uint")):
-        raise InvalidArgument(
-            f"the column {name!r} has missing values here, which would change its type {kind} for the model: allow "
-            f"them in all files with --schema {name}={'bool' if kind == 'bool' else 'float64'}"
-        )
+def _with_nulls_of_file(reader: SplitReader, columns: tuple[Column, ...]) -> tuple[Column, ...]:
+    """All splits of a Parquet file get the types that pandas gives the whole file."""
+    source = base_of(reader)
+    if not isinstance(source, Columnar) or reader.count() == source.count():
+        return columns
+    nulls = source.null_counts()
+    return tuple(replace(one, nullable=True) if nulls[str(one.name)] else one for one in columns)
 
 
-def hold_parquet(reader: SplitReader, stored: Any, given: Container[str]) -> None:
+def _first_null_note(name: object, kind: str, *, is_kept: bool) -> str:
+    """The model gets what pandas makes of this file, which is not what it makes of the others."""
+    if kind != "bool" and not kind.startswith(("int", "uint")):
+        return ""
+    gets, wanted = ("objects", "bool") if kind == "bool" else ("floats", "float64")
+    return (
+        f"the model gets the {kind} column {name} as {gets} where it has missing values, as from pandas: to get "
+        f"{gets} everywhere, {with_schema(name, wanted, is_kept=is_kept)}"
+    )
+
+
+def hold_parquet(reader: SplitReader, stored: Any, given: Container[str], kept: Any = ()) -> None:
     """A column without a value in the sample keeps the type that each file gives it."""
     source = base_of(reader)
     if not isinstance(source, Columnar):
         return
+    own, own_kept = source.schemas()
+    source.rezone_used = partial(_in_zones, _rezoned_fields(own, stored))
+    source.rezone_kept = partial(_in_zones, _rezoned_fields(own_kept, kept))
     # A model that takes a key as text gets 007 beside 12.
     words = {key for key, value in source.constants.items() if cells.is_text(value.type) and key not in given}
     fixed = {one.name: one.type for one in stored if not pa.types.is_null(one.type) and one.name not in words}
+    kept_names = {one.name for one in kept}
+
+    def as_fixed(name: str, column: Any) -> Any:
+        kind = grown_type(fixed.get(name, column.type), column.type)
+        if (result := converted(column, kind)) is not None:
+            return result
+        if name not in given:
+            raise misfit(name, column.type, kind, is_kept=name in kept_names)
+        return as_given_type(name, column, kind)
 
     def convert(table: Any) -> Any:
-        columns = {
-            name: as_fixed(name, column, grown_type(fixed.get(name, column.type), column.type), may_cast=name in given)
-            for name, column in zip(table.column_names, table.columns, strict=True)
-        }
-        return pa.table(columns, metadata=stored.metadata)
+        return pa.table({name: as_fixed(name, table[name]) for name in table.column_names}, metadata=stored.metadata)
 
     if reader.typed is not None:
         source.convert = convert
         return
-    for field in source.schemas()[0]:  # the signature has the exact types
-        is_other = field.name not in given and common_type(field.type, fixed.get(field.name, field.type)) is None
+    for field in (one for one in own if one.name in fixed and one.name not in given):  # the signature converts it
+        is_other = common_type(rezoned(field, stored.field(field.name)), fixed[field.name]) is None
         if is_other and source.null_counts()[field.name] < source.count():
-            raise misfit(field.name, field.type, fixed[field.name])
+            raise misfit(field.name, field.type, fixed[field.name], is_kept=field.name in kept_names)
+
+
+def _rezoned_fields(own: Any, fixed: Any) -> dict[str, tuple[Any, Any]]:
+    """The file's fields whose instants have other zones, each with the dataset's."""
+    timed = [field for field in own if zones_of(field.type)]
+    known = {name: field for field in fixed for name in (fold_name(field.name), field.name)} if timed else {}
+    pairs = ((field, known.get(field.name, known.get(fold_name(field.name), field))) for field in timed)
+    return {field.name: (field, other) for field, other in pairs if rezoned(field, other) != field.type}
+
+
+def _in_zones(fields: Mapping[str, tuple[Any, Any]], table: Any) -> Any:
+    """The table's own units stay, since those of INT96 depend on the rows."""
+    for name, (own, fixed) in fields.items():
+        column = table[name].cast(rezoned(own.with_type(table[name].type), fixed))
+        table = table.set_column(table.schema.get_field_index(name), name, column)
+    return table

@@ -18,7 +18,8 @@ from idunno.inputs.tables.json_files import NotJson
 from idunno.ipc.control import Inspect, Inspected
 from idunno.jobs.datasets.pieces import Layout, Span, TextRange
 from idunno.models import options
-from idunno.runner.datasets.kept_columns import kept_schemas
+from idunno.runner.datasets.input_types import schema_of
+from idunno.runner.datasets.kept_columns import kept_schemas, misfits
 from idunno.runner.datasets.media import paths_in, shard_layout
 from idunno.runner.datasets.reading import open_table
 
@@ -30,9 +31,19 @@ def inspect(request: Inspect) -> Inspected:
     if request.piece.kind == "shards":
         return Inspected(shard_layout(request))
     try:
+        if request.wanted:
+            return _misfits(request)
         return _footer(request) if request.tail else Inspected(_text(request))
     except NoRows:
-        return Inspected(Layout())
+        return Inspected(Layout(), misfits=[])
+
+
+def _misfits(request: Inspect) -> Inspected:
+    """With an empty span, only the footer is there."""
+    with closing(_open(request)) as table:
+        if not isinstance(table, Columnar):  # the schemas of text say themselves what it needs
+            return Inspected(misfits=[])
+        return Inspected(misfits=misfits(table, schema_of(request.wanted), has_values=request.piece.span is None))
 
 
 def _open(request: Inspect) -> Reader:

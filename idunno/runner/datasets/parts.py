@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import io
+import math
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -14,9 +15,10 @@ import pyarrow as pa
 from idunno.base.errors import InvalidArgument
 from idunno.base.times import python_times
 from idunno.formats import arrow_arrays, cells, forms, writers
+from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form, Vector
 from idunno.formats.table_builder import OutputMisfit, TableBuilder
-from idunno.formats.values import Values, values_of
+from idunno.formats.values import Values, as_list, values_of
 from idunno.inputs.common.rows import RowId
 from idunno.inputs.tables.columnar import INDEX
 from idunno.inputs.tables.constants import scalar_of
@@ -25,8 +27,8 @@ from idunno.jobs.datasets.pieces import WITHOUT_COLUMNS, Scoring
 from idunno.models.results import Block
 from idunno.runner.datasets.delta.files import as_stored, storable
 from idunno.runner.datasets.delta.vectors import deleted_rows
-from idunno.runner.datasets.input_types import as_fixed, schema_of
-from idunno.runner.datasets.kept_columns import EMPTY, LATE, as_spelled_in, marks, repeats_key
+from idunno.runner.datasets.input_types import as_given_type, schema_of
+from idunno.runner.datasets.kept_columns import EMPTY, LATE, as_spelled_in, kept_misfit, marks, repeats_key
 from idunno.runner.encoders.blocks import output_columns
 from idunno.runner.interface.model import Rejected, Results
 
@@ -45,6 +47,22 @@ def _stored_values(count: int, found: Results) -> Values:
     """The outputs of the rows without an error, as any job stores them."""
     good = count - len(found.errors)
     return values_of(Block(0, good, output_columns(found.columns))) if good else []
+
+
+def _with_integers(form: Any, values: Values) -> Values:
+    """Beside a missing value, pandas makes floats of integers. Whole ones fit their output."""
+
+    def fitted(form: Any, value: Any) -> Any:
+        if isinstance(form, dict) and isinstance(value, dict):
+            return {key: fitted(form.get(key), member) for key, member in value.items()}
+        if isinstance(form, Vector) and isinstance(value, list):
+            return [fitted(form.item, item) for item in value]
+        if form in ("int", "long", "unsigned") and isinstance(value, float):
+            return None if math.isnan(value) else int(value) if value.is_integer() else value
+        return value
+
+    found, named = forms.by_key(values)
+    return [fitted(form, row) for row in as_list(named)] if forms.misfit(form, found, "") else values
 
 
 def stored_form(stored: Any) -> Form:
@@ -101,8 +119,9 @@ class PartRows:
         columns = self._kept_columns(kept, count)
         leading, late = columns[: len(self._kept)] or self._ids(ids), columns[len(self._kept) :]
         version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version) if versions is None else versions)
+        values = _with_integers(self._builder.form, _stored_values(count, found))
         try:
-            return self._builder.build(_stored_values(count, found), errors, leading, [version], late)
+            return self._builder.build(values, errors, leading, [version], late)
         except OutputMisfit as error:
             advice = "give that output a type with --schema, as in score=float64 or tags=string[]"
             raise InvalidArgument(f"{error}: {advice}") from None
@@ -153,7 +172,11 @@ class PartRows:
         if is_json_text and field.name in self._guessed and column.type not in (pa.string(), pa.null()):
             self.notes.add(f"the field {field.name} is kept as text, since it is null in the sample: give --schema")
         is_given = field.name in self._scoring.spec.schema or field.name in self._scoring.piece.partition
-        return as_fixed(field.name, column, field.type, may_cast=is_json_text or is_given)
+        if (result := converted(column, field.type)) is not None:
+            return result
+        if not (is_json_text or is_given):
+            raise kept_misfit(schema_of(self._scoring.types.kept).field(field.name), column.type)
+        return as_given_type(field.name, column, field.type)
 
 
 class PartWriter:

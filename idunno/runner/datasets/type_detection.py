@@ -14,7 +14,8 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.formats.arrow_types import common_type
+from idunno.formats.arrow_types import common_type, is_int96, rezoned, zones_of
+from idunno.formats.parquet_files import INT96
 from idunno.formats.table_parts import Value
 from idunno.inputs.common.rows import HEAD_ROWS, Budget, base_of
 from idunno.inputs.tables.arrow_columns import NativeEvidence
@@ -150,16 +151,27 @@ def _without_empty(schema: Any, table: Columnar, nulls: Mapping[str, int]) -> An
 def _unified(schemas: Sequence[Any], given: Mapping[str, str], *, is_union: bool = False) -> Any:
     usual = _usual((schema.names for schema in schemas), given)
     schemas = [schema for schema in schemas if is_union or set(schema.names) - given.keys() == usual]
-    kinds: dict[str, list[Any]] = defaultdict(list)
+    own: dict[str, list[Any]] = defaultdict(list)
     for schema in schemas:
-        for name, field in zip(as_spelled_in(kinds, schema.names) if is_union else schema.names, schema, strict=True):
-            kinds[name].append(field.type)
-    types = {name: arrow_type(given[name]) if name in given else _widest(kinds[name]) for name in kinds}
+        for name, field in zip(as_spelled_in(own, schema.names) if is_union else schema.names, schema, strict=True):
+            own[name].append(field)
+    fields = [pa.field(name, arrow_type(given[name])) if name in given else _one_field(name, own[name]) for name in own]
     if not schemas or not (pandas := schemas[0].pandas_metadata):
-        return pa.schema(types)
+        return pa.schema(fields)
+    types = {field.name: field.type for field in fields}
     changed = {field.name for field in schemas[0] if field.type != types[field.name] or pa.types.is_null(field.type)}
     pandas["columns"] = [column for column in pandas["columns"] if column["name"] not in changed]
-    return pa.schema(types, {"pandas": json.dumps(pandas)})
+    return pa.schema(fields, {"pandas": json.dumps(pandas)})
+
+
+def _one_field(name: str, fields: Sequence[Any]) -> Any:
+    """Spark's INT96 gets the zone of the other files. Alone, it keeps its mark for later ones."""
+    others = [field.type for field in fields if zones_of(field.type) and not is_int96(field)]
+    if not others:
+        metadata = {INT96: b""} if any(map(is_int96, fields)) else None
+        return pa.field(name, _widest([field.type for field in fields]), metadata=metadata)
+    usual = pa.field(name, _widest(others))
+    return pa.field(name, _widest([rezoned(field, usual) for field in fields]))
 
 
 def _widest(kinds: list[Any]) -> Any:

@@ -210,7 +210,7 @@ class Stages:
         """A split for each reader, with that reader's types and parameters."""
         if len(split.types.readers) != len(self._pipeline.readers):
             raise InvalidArgument("the types in the manifest are damaged: choose another output")
-        each = (replace(types, has_header=split.types.has_header) for types in split.types.readers)
+        each = (replace(one, has_header=split.types.has_header, kept=split.types.kept) for one in split.types.readers)
         return [
             replace(file, split=replace(split, types=types, spec=replace(split.spec, params=params)))
             for types, params in zip(each, self._reader_params(split.spec.params), strict=True)

@@ -237,7 +237,7 @@ def test_kept_columns_get_types_that_delta_has_and_may_grow(lake):
     lake.run(format="delta", keep_all=True)
     assert query(lake.output).select(list(columns)).to_pylist() == pa.table(columns).to_pylist()
     add(lake.input, "b.parquet", columns | {"naive": pa.array([1], pa.timestamp("ns"))})
-    assert "naive" in lake.run(format="delta", keep_all=True, all=True, state="failed").failed_files[0].error
+    assert "naive" in refusal(lake, format="delta", keep_all=True, all=True)
     lake.run(format="delta", keep="naive", schema={"naive": "string"})
     lake.run("inverse", format="delta", keep="s")
     add(lake.input, "b.parquet", columns | {"s": [{"a": 2, "b": "late"}]})

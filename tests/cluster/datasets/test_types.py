@@ -122,7 +122,7 @@ def test_structs_grow_and_empty_columns_get_their_types(lake, options):
     for number, content in enumerate((first, second, first)):
         lake.put(f"{number}.parquet", content)
         assert lake.run(**options).scored == 1
-    assert column(lake, "s") == [{"a": 1}, {"a": 2, "b": "new"}, {"a": 1, "b": None}]
+    assert column(lake, "s") == [{"a": 1, "b": None}, {"a": 2, "b": "new"}, {"a": 1, "b": None}]
     assert [rows(lake)[1][name] for name in ("e", "f", "tags")] == [5, "word", ["t"]]
     lake.put("3.parquet", second | {"e": ["five"]})
     assert list(errors(lake.run(state="failed", **options))) == ["3.parquet"]
@@ -194,7 +194,9 @@ def test_a_very_late_number_of_json_is_kept_as_one(lake, options):
 
 
 def test_a_number_that_no_sampled_file_shows_is_text_with_a_note(lake):
-    for at in range(30):
-        lake.put(f"{at:02}.jsonl", {"x": [1], "z": [1], "tip": [2.5 if at == 27 else None]})
+    for at in range(300):
+        lake.put(f"{at:03}.jsonl", {"x": [1], "z": [1], "tip": [2.5 if at == 297 else None]})
     assert "--schema" in str(lake.run("named", keep=["tip"]).notes)
-    assert column(lake, "tip")[27] == "2.5"
+    lake.put("300.jsonl", {"x": [1], "z": [1], "tip": [3.5]})
+    lake.run("named", keep=["tip"])
+    assert list(filter(None, column(lake, "tip"))) == ["2.5", "3.5"]

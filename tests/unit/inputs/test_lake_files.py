@@ -7,7 +7,7 @@ import csv
 import io
 import json
 import random
-from datetime import datetime
+from datetime import UTC, datetime
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -155,6 +155,34 @@ def test_parts_below_a_prefix_get_the_given_names(path):
     assert rows(path, content, XY, Options(names=names)) == rows(path, "x,y\n1,2\n3,4\n")
     with pytest.raises(InvalidArgument, match="--names"):
         merged(path.parent, {"a.csv": b"y,id\n2,a\n"}, merge_csv, names)
+
+
+@pytest.mark.parametrize(
+    "records",
+    [
+        ['1,"a\\""\n7,b"', "2,c"],  # the standard, with a backslash before a doubled mark
+        ['1,"a \\"b\n7,c"', '2,"5\\""', "3,d"],  # Spark's escapes
+        ['1,"C:\\"', '2,"two\nlines"', '3,5" disk'],
+    ],
+)
+def test_a_folders_cell_goes_after_a_whole_record(tmp_path, records):
+    content = "".join(f"{record}\n" for record in ("x,t", *records)).encode()
+    expected = "x,t,k\n" + "".join(f"{record},9\n" for record in records)
+    assert merged(tmp_path, {"k=9/a.csv": content}, merge_csv).decode() == expected
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_parts_below_a_prefix_may_have_other_zones_but_not_none(tmp_path, step):
+    noon = datetime(2026, 3, 1, 12, tzinfo=UTC)
+
+    def part(zone, **options):
+        return parquet({"at": pa.array([[noon]], pa.list_(pa.timestamp("us", zone)))}, **options)
+
+    parts = [part("UTC", use_deprecated_int96_timestamps=True), part("Europe/Berlin"), part("+00:00")][::step]
+    files = {f"{at}.parquet": content for at, content in enumerate(parts)}
+    assert pq.read_table(io.BytesIO(merged(tmp_path, files, merge_parquet)))["at"].to_pylist() == [[noon]] * 3
+    with pytest.raises(InvalidArgument, match="one type"):
+        merged(tmp_path, files | {"9.parquet": part(None)}, merge_parquet)
 
 
 def test_all_frames_of_zstd_are_read_and_a_truncated_one_is_refused(path):

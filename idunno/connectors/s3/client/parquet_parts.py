@@ -12,8 +12,14 @@ from typing import IO, Any
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument
-from idunno.formats.arrow_types import common_type
-from idunno.formats.parquet_files import ICEBERG_KEY, check_not_encrypted, looks_like_iceberg, open_parquet
+from idunno.formats.arrow_types import common_type, is_int96, rezoned, zones_of
+from idunno.formats.parquet_files import (
+    ICEBERG_KEY,
+    check_not_encrypted,
+    looks_like_iceberg,
+    marked_schema,
+    open_parquet,
+)
 from idunno.formats.table_parts import Part
 from idunno.formats.writers import in_groups, parquet_writer
 from idunno.inputs.tables.columnar import index_columns, overflowing_columns
@@ -34,7 +40,7 @@ def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, Non
     for part in parts:
         with _opened(part, unit) as reader:
             if reader.metadata.num_rows:  # an empty part may have any types
-                own = _own_columns(part, reader.schema_arrow)
+                own = _own_columns(part, marked_schema(reader))
                 schema, first = (own, part) if schema is None else (_unified(schema, first, own, part), first)
                 filled.append(part)
                 is_iceberg = is_iceberg or looks_like_iceberg(reader)
@@ -80,11 +86,13 @@ def _unified(schema: Any, first: Part, own: Any, part: Part) -> Any:
         )
     fields = []
     for field in schema:
-        other = own.field(field.name).type
-        if (kind := common_type(field.type, other)) is None:
+        other = own.field(field.name)
+        if is_int96(field) and not is_int96(other) and zones_of(other.type):  # its instants get the other's zone
+            field = pa.field(field.name, rezoned(field, other))
+        if (kind := common_type(field.type, rezoned(other, field))) is None:
             raise InvalidArgument(
-                f"the column {field.name!r} is {other} in {part.path}, but {field.type} in earlier parts: write them with "
-                "one type"
+                f"the column {field.name!r} is {other.type} in {part.path}, but {field.type} in earlier parts: write "
+                "them with one type"
             )
         fields.append(field.with_type(kind))
     # pandas' metadata names the types that the columns had.

@@ -20,6 +20,8 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.tables.constants import key_type
 from idunno.jobs.datasets.delta import Change, LiveFile, TablePart, state_of
 from idunno.models.columns import listed
+from idunno.runner.datasets.delta.files import unstorable
+from idunno.runner.datasets.delta.log import is_refusal, reason_of
 
 APPLICATION: Final = "idunno"
 """The version of its transaction is a hash of what it has left, which shows others' changes."""
@@ -41,6 +43,30 @@ def check_writable(table: Any) -> None:
     rules += [key for field in fields for key in field.metadata if key.startswith("delta.")]
     if rules:
         raise InvalidArgument(f"idunno does not write tables with {listed(rules)}: drop that, or choose another output")
+
+
+def check_column(field: Any) -> None:
+    """Raises InvalidArgument if a commit would fail for this column of a part."""
+    try:
+        Schema.from_arrow(pa.schema([field]))
+    except BaseException as error:
+        if not is_refusal(error):
+            raise
+        raise unstorable(field.name, reason_of(error)) from error
+
+
+def check_key(name: str, kind: str) -> None:
+    """Raises InvalidArgument if a commit would fail for this partition key."""
+    try:
+        _key_field(name, kind)
+    except ValueError as error:
+        raise InvalidArgument(
+            f"a Delta table cannot be partitioned by {name!r}, which is {kind}: choose another --format"
+        ) from error
+
+
+def _key_field(name: str, kind: str) -> Any:
+    return pa.field(name, key_type(_KEY_TYPES.get(kind, kind)))
 
 
 def log_entry(table: Any, live: Sequence[LiveFile], change: Change) -> bytes:
@@ -67,7 +93,7 @@ def _table_schema(table: Any, schemas: Sequence[Any], keys: list[str], types: Ma
     """The union of the new parts' columns, and those of a table that keeps some of its own."""
     if table is not None and set(keys) != set(table.metadata().partition_columns):
         raise _misfit("other partition keys")
-    fields = [(key, key_type(_KEY_TYPES.get(types[key], types[key]))) for key in keys if key in types]
+    fields = [_key_field(key, types[key]) for key in keys if key in types]
     own = [Schema.from_arrow(pa.schema([*schema, *fields])) for schema in schemas]
     try:
         return pa.unify_schemas([pa.schema(one.to_arrow()) for one in ([table.schema(), *own] if table else own)])

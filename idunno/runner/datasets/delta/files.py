@@ -142,7 +142,7 @@ def storable(name: str, kind: Any) -> Any:
     if pa.types.is_decimal(kind) and kind.precision <= 38:
         return pa.decimal128(kind.precision, kind.scale)
     if pa.types.is_time(kind) or pa.types.is_duration(kind) or pa.types.is_decimal(kind):
-        raise _unstorable(name, f"it is {kind}")
+        raise unstorable(name, f"it is {kind}")
     if pa.types.is_fixed_size_binary(kind):
         return pa.binary()
     return key_type(other) if (other := (_WIDER | _ALIKE).get(str(kind))) else kind
@@ -155,10 +155,13 @@ def as_stored(batch: Any, schema: Any) -> Any:
         try:
             columns.append(column if column.type == field.type else column.cast(field.type))
         except pa.ArrowException as error:
-            raise _unstorable(field.name, error) from None
+            raise unstorable(field.name, error) from None
     return pa.record_batch(columns, schema=schema)
 
 
-def _unstorable(name: str, why: object) -> InvalidArgument:
+def unstorable(name: str, why: object) -> InvalidArgument:
     option = shlex.quote(f"{name}=string")
-    return InvalidArgument(f"Delta Lake cannot store the column {name!r} ({why}): keep it with --schema {option}")
+    return InvalidArgument(
+        f"Delta Lake cannot store the column {name!r} ({why}): correct the input, or keep it as text with --schema "
+        f"{option}, in another output if this one has results"
+    )

@@ -50,7 +50,6 @@ def open_log(request: OpenLog) -> LogOpened:
     """Raises InvalidArgument, and Unavailable without the library, which another node may have."""
     try:
         from deltalake import DeltaTable
-        from deltalake.exceptions import DeltaError
     except ImportError:
         raise Unavailable("Delta Lake needs an extra: run `pip install 'idunno[delta]'` on every node") from None
     with tempfile.TemporaryDirectory() as folder, open(request.path, "rb") as copy:
@@ -72,8 +71,24 @@ def open_log(request: OpenLog) -> LogOpened:
             return _written(request, _commit(root, table, change) if change.job else _described(table))
         except InvalidArgument:
             raise
-        except (DeltaError, pa.ArrowException, ValueError, LookupError, TypeError) as error:
-            raise InvalidArgument(f"its log cannot be read: {str(error).replace(folder, '')}") from error
+        except BaseException as error:
+            if not is_refusal(error):
+                raise
+            raise InvalidArgument(f"its log cannot be read: {reason_of(error).replace(folder, '')}") from error
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Whether `deltalake` or pyarrow rejects a log or a schema. The former also raises a plain
+    Exception, and one for a panic of Rust, whose class cannot be imported."""
+    from deltalake.exceptions import DeltaError
+
+    known = (DeltaError, pa.ArrowException, ValueError, LookupError, TypeError, NotImplementedError, OverflowError)
+    return isinstance(error, known) or type(error) is Exception or type(error).__name__ == "PanicException"
+
+
+def reason_of(error: BaseException) -> str:
+    """Its message, without the stack trace of Rust."""
+    return re.split(r"\n\s+0: ", str(error))[0].replace("External error: ", "").strip()
 
 
 def _written(request: OpenLog, result: Snapshot | Described | Commit | list[Footer]) -> LogOpened:
