@@ -30,6 +30,7 @@ _COUNT_PREFIXES: Final = frozenset(("num", "number", "no", "nr", "n", "count", "
 """Prefixes that make such a name a count: num_comments."""
 _BRACKETS: Final = re.compile(r"(?<!\s)\s*[(\[][^)\]]{0,200}[)\]]\s*$")
 """A unit at the end of a name. The bound and the lookbehind keep a search linear."""
+_NOT_ALPHANUMERIC: Final = re.compile(r"[^a-z0-9]+")
 
 
 class MissingColumns(InvalidArgument):
@@ -222,6 +223,12 @@ def possible_columns(header: Sequence[str], names: Sequence[str]) -> dict[str, l
             found = [i for i in bare.get(bare_name(name), ()) if not (has_unit and _BRACKETS.search(header[i]))]
         possible[name] = found or []
     return possible
+
+
+def surely_lacks(header: Sequence[str], bare: str) -> bool:
+    """A quick test that no column is possible for a name, of which this is the `bare_name`."""
+    text = "".join(header)
+    return text.isascii() and all(header) and bare not in _NOT_ALPHANUMERIC.sub("", text.lower())
 
 
 def _match_names(header: Sequence[str], want: ColumnSpec) -> tuple[int, ...]:

@@ -130,7 +130,7 @@ def table(
         if not all_text:
             array = np.asarray(rows)
             return cast(array, target) if array.dtype.kind in "biuf" else None
-        if any("_" in cell for cells in rows for cell in cells):  # type: ignore[operator]
+        if "_" in "".join(chain.from_iterable(rows)):  # type: ignore[arg-type]
             return None  # only Python takes 1_000 for a number
         kind: Any = float if target.kind == "f" else int
         cells = map(kind, chain.from_iterable(rows))

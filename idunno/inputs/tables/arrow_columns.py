@@ -19,6 +19,8 @@ from idunno.models.signature import DATETIME, JSON, Column
 
 NATIVE = "native"
 """The type of a column that pandas converts from its type in the file."""
+_PLAIN_NUMBERS = {"int32": "int32", "int64": "int64", "float": "float32", "double": "float64"}
+"""By their names in Arrow: those in numpy."""
 
 
 def observe_text(evidence: Evidence, cells: Any, *, may_cast: bool) -> None:
@@ -116,11 +118,26 @@ class NativeEvidence:
         return replace(column, format=EXACT) if column.nullable and self._largest > 2**53 else column, ""
 
 
+def _has_plain_numbers(table: Any, columns: list[Column]) -> bool:
+    """Whether pandas would give numpy's own array for each column."""
+    described = (table.schema.pandas_metadata or {}).get("columns", ())
+    stored = {one.get("field_name", one.get("name")): one.get("numpy_type") for one in described}
+    for field, column in zip(table.schema, columns, strict=True):
+        name = _PLAIN_NUMBERS.get(str(field.type))
+        if name is None or stored.get(field.name, name) != name or column.format == EXACT or column.categories:
+            return False
+        if column.nullable and pa.types.is_integer(field.type):
+            return False
+    return True
+
+
 def native_columns(table: Any, columns: list[Column], *, as_values: bool) -> dict[str | int, Any]:
     """What `pandas.read_parquet` of the whole input gives for these rows. `as_values`: what pandas
     makes of their Python values instead, as versions expect that an earlier release deployed."""
     import pandas
 
+    if not as_values and _has_plain_numbers(table, columns):  # a DataFrame costs more than a small file's rows
+        return {column.name: cells.to_numpy() for column, cells in zip(columns, table.columns, strict=True)}
     with python_times():
         frame = pandas.DataFrame(table.to_pydict()) if as_values else table.to_pandas(use_threads=False)
     found: dict[str | int, Any] = {}

@@ -271,6 +271,8 @@ def _resolve_points(sample: _Sample, layout: Layout, want: ColumnSpec) -> Layout
     """Decide what points in numbers mean. German spreadsheets write 1.500 for 1500, with semicolons
     between cells. Raises InvalidArgument if all numbers with points are ambiguous."""
     separator = sample.dialect.separator
+    if layout.notation.decimal != "," and (layout.notation != Notation() or separator in (",", "|", BLANKS)):
+        return layout
     indices = [index for i, index in enumerate(layout.indices) if not want.is_text(i)]
     rows = (row for row in sample.records[layout.first :] if len(row) == layout.width)
     with_points = [row[index].strip() for row in rows for index in indices if "." in row[index]]
@@ -279,7 +281,7 @@ def _resolve_points(sample: _Sample, layout: Layout, want: ColumnSpec) -> Layout
             return replace(layout, notation=Notation(",", "."))
         bare = separator == NO_SEP and not layout.first
         return _with_note(layout, "the input was read as one column with decimal commas") if bare else layout
-    if layout.notation != Notation() or separator in (",", "|", BLANKS) or not all(map(may_be_grouped, with_points)):
+    if not all(map(may_be_grouped, with_points)):
         return layout
     if not with_points:
         return replace(layout, notation=Notation(is_ambiguous=True)) if separator == ";" else layout

@@ -4,6 +4,7 @@
 # Rule 2: ambiguous input is refused. The error names both readings, and how to disambiguate.
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from idunno.inputs.common.cells import Notation, infer_notation, is_empty, is_mi
 from idunno.inputs.common.column_matching import (
     ColumnMatch,
     ColumnSpec,
+    bare_name,
     check_tokenized,
     has_all_names,
     has_expected_name,
@@ -22,6 +24,7 @@ from idunno.inputs.common.column_matching import (
     is_text_header,
     is_text_name,
     match_columns,
+    surely_lacks,
 )
 from idunno.inputs.common.rows import NoRows
 from idunno.models.columns import listed
@@ -40,6 +43,8 @@ TITLES_MAX: Final = 20
 """How many records are searched for the model's column names."""
 SAMPLE_ROWS: Final = 50
 """How many records decide whether the model can use a table."""
+_TWO_POINTS: Final = re.compile(r"\.[^.\0]*\.")
+"""In one of several cells, which are joined by NUL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +81,7 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
             warning = "; ".join(filter(None, (warning, "the first column has no name in the header and was skipped")))
         header = _trim_header(header, body, want)
         found = match_columns(header, want)
-    last = max(i for i, record in enumerate(records) if not is_blank(record))
+    last = next(i for i in reversed(range(len(records))) if not is_blank(records[i]))
     if width > 1 and any(len(record) > 1 and is_blank(record) for record in records[first:last]):
         warning = "; ".join(filter(None, (warning, "rows without a value were given to the model like the others")))
     numbers = [index for i, index in enumerate(found.indices) if not want.is_text(i)]
@@ -90,7 +95,9 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
 
 
 def is_blank(record: Record) -> bool:
-    return all(is_empty(cell) for cell in record)
+    if record and type(first := record[0]) is str and first.strip():  # as usual; every record is asked often
+        return False
+    return all(map(is_empty, record))
 
 
 def _trim_separators(records: Sequence[Record]) -> Sequence[Record]:
@@ -147,10 +154,11 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
         return *given_header(records, width, want.header), ""
     start = next((i for i, record in enumerate(records) if _is_data(record, width, want)), None)
     if want.names:
+        needed = bare_name(want.names[0])
         # A title may pass for a row with one string and missing values.
         for i, record in enumerate(records[: len(records) if start is None else max(start + 1, TITLES_MAX)]):
             names = names_of(record)
-            if len(names) not in (width, width - 1) or is_blank(record):
+            if len(names) not in (width, width - 1) or is_blank(record) or surely_lacks(names, needed):
                 continue
             try:
                 match_columns(names, want)
@@ -409,8 +417,8 @@ def _ambiguous_name_error(word: str, name: str) -> InvalidArgument:
 
 
 def _detect_notation(body: Sequence[Record], numbers: Sequence[int]) -> Notation:
-    has_separators = any(type(cell) is str and ("," in cell or cell.count(".") > 1) for row in body for cell in row)
-    if not has_separators:  # the usual case, and a table may be wide
+    texts = "\0".join([cell for row in body for cell in row if type(cell) is str])  # no number has a NUL
+    if "," not in texts and not _TWO_POINTS.search(texts):  # the usual case, and a table may be wide
         return Notation()
     cells = [cell for row in body for index in numbers if index < len(row) and isinstance(cell := row[index], str)]
     cells = [cell for cell in cells if is_number(cell)]

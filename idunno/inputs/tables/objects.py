@@ -11,7 +11,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 from functools import lru_cache
-from operator import itemgetter
+from itertools import chain
+from operator import itemgetter, methodcaller
 from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
@@ -63,8 +64,9 @@ class Objects:
         records = [value for value in head if isinstance(value, dict) and value]
         self._originals: dict[str, str] = {}  # the original of each normalized name
         for record in sorted(records, key=len, reverse=True):  # one that omits missing values does not show the order
-            is_new = not self._is_raw and names and record.keys() - names.keys()
-            names.update(dict.fromkeys(self._respell(record) if is_new else record))
+            if record.keys() <= names.keys():
+                continue
+            names.update(dict.fromkeys(self._respell(record) if names and not self._is_raw else record))
             if len(names) > len(self._originals) and not self._is_raw:
                 self._originals = {fold_name(name): name for name in reversed(names)}
         self._is_sparse = want.is_sparse or later is not None
@@ -103,9 +105,10 @@ class Objects:
             self.keys, note = _select_keys(records, self._fields, want)
             self.note = "; ".join(filter(None, (self.note, note)))
         self._get = itemgetter(*self.keys)
-        complete = [record for record in records if all(key in record for key in self.keys)]
+        keys = frozenset(self.keys)
+        complete = [record for record in records if record.keys() >= keys]
         if complete:  # a name that only incomplete records have may be a misspelling
-            self._fields = tuple(dict.fromkeys(name for record in (*complete, needed) for name in record))
+            self._fields = tuple(dict.fromkeys(chain(*complete, needed)))
 
     def to_row(self, value: object) -> object:
         """The value that the model gets for an object; any other value stays as it is."""
@@ -152,7 +155,7 @@ class Objects:
             return {}, ()
         types = {}
         for name in dict.fromkeys((*self.keys, *self.kept)):
-            kinds = frozenset(type(value.get(name)) for value in head) - {type(None)}  # type: ignore[attr-defined]
+            kinds = frozenset(map(type, map(methodcaller("get", name), head))) - {type(None)}
             if kinds not in _ARROW_TYPES:
                 return {}, ()
             types[name] = "float64" if kinds == {int} and name not in self.kept else _ARROW_TYPES[kinds]
@@ -200,8 +203,8 @@ def _select_keys(
     records: Sequence[dict[str, Any]], names: Sequence[str], want: ColumnSpec
 ) -> tuple[tuple[str, ...], str]:
     """The keys that the model expects, in its order, and a note."""
-    nested = [name for name in names if any(isinstance(record.get(name), list | dict) for record in records)]
-    if nested and not want.names:
+    suspects = () if want.names else names
+    if nested := [name for name in suspects if any(isinstance(record.get(name), list | dict) for record in records)]:
         kept = () if want.keep_all else kept_columns(names, want)
         if len(used := tuple(name for name in names if name not in kept) or tuple(names)) == 1:
             return used, ""
