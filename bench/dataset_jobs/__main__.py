@@ -16,7 +16,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from bench.dataset_jobs import contests, delta_lake, inputs, network, packed, scaling, workloads
+from bench.dataset_jobs import contests, delta_lake, inputs, network, packed, scaling, small_files, workloads
 
 
 def main() -> None:
@@ -26,6 +26,7 @@ def main() -> None:
     for function in (
         *(inputs.prepare, scaling.scale, scaling.cold, contests.tables, contests.images, packed.packed),
         *(workloads.large, workloads.changed, workloads.fair, delta_lake.delta, delta_lake.appended),
+        small_files.small,
     ):
         text = function.__doc__
         command = commands.add_parser(function.__name__, help=text.splitlines()[0], description=text)
