@@ -195,7 +195,8 @@ def _with_children(kind: Any, other: Any, change: Callable[[Any, Any], Any]) -> 
 
 
 def _is_list(kind: Any) -> bool:
-    return bool(pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind))
+    lists = pa.ListType | pa.LargeListType | pa.FixedSizeListType | pa.ListViewType | pa.LargeListViewType
+    return isinstance(kind, lists) and not pa.types.is_map(kind)
 
 
 def _is_exact(kind: Any) -> bool:
@@ -266,7 +267,7 @@ def _converted_leaf(array: Any, kind: Any) -> Any:
 
 def _are_equal(one: Any, other: Any) -> bool:
     if pa.types.is_floating(one.type):
-        return np.array_equal(*(array.to_numpy(zero_copy_only=False) for array in (one, other)), equal_nan=True)
+        return np.array_equal(one.to_numpy(zero_copy_only=False), other.to_numpy(zero_copy_only=False), equal_nan=True)
     return bool(one.equals(other))
 
 

@@ -10,6 +10,7 @@ hold those of earlier parts. `misfits` looks at both.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
@@ -252,11 +253,12 @@ def unite(request: UniteKept) -> Inspected:
     if request.is_new:  # the sample may have had only the files without a value
         empty = {own.name for schema in schemas for own in schema if EMPTY in marks(own)}
         fields |= {name: _marked(before[name], marks(before[name]) | {EMPTY}) for name in empty & before.keys()}
+    guessed = {name for name, field in fields.items() if EMPTY in marks(field)}
     for schema in schemas:
         for name, own in zip(as_spelled_in(fields, schema.names), schema, strict=True):
             if name in fields or request.is_new or not _is_row_number(own):
                 fields[name] = _united(fields.get(name), own.with_name(name), request)
-    doubts = _widen(fields, schemas, request) if request.can_widen else {}
+    doubts = _widen(fields, guessed, schemas, request) if request.can_widen else {}
     for name in (name for name in before if _is_final(name, request)):
         fields[name] = _final(before[name], fields[name].type)
     check_writable(list(fields.values()), () if request.is_new else before, request.keys, request.spec)
@@ -293,27 +295,42 @@ def _united(fixed: Any, own: Any, request: UniteKept) -> Any:
     return _marked(fixed.with_type(grown_type(fixed.type, new.type)), known - {INT96} if is_local else known)
 
 
-def _widen(fields: dict[str, Any], schemas: Sequence[Any], request: UniteKept) -> dict[int, Wanted]:
+def _widen(fields: dict[str, Any], guessed: set[str], schemas: Sequence[Any], request: UniteKept) -> dict[int, Wanted]:
     """Widen the `fields` whose types are known to be too narrow, and return the doubts that
-    remain. Raises InvalidArgument."""
-    doubts, today = {}, {name: _as_written(field, request.spec) for name, field in fields.items()}
-    for at, schema in enumerate(schemas):
-        doubted = []
-        for name, own in zip(as_spelled_in(fields, schema.names), schema, strict=True):
-            if name not in fields or name in request.spec.schema or _is_final(name, request) or EMPTY in marks(own):
-                continue
-            kind = rezoned(own, fields[name])
-            if wider_type(today[name].type, kind) in (None, today[name].type):
+    remain. `guessed`: those without a value before these files. Raises InvalidArgument."""
+    doubts: dict[int, list[Any]] = defaultdict(list)
+    for name, seen in _with_values(fields, schemas).items():
+        if name in request.spec.schema or _is_final(name, request):
+            continue
+        today = _as_written(fields[name], request.spec)
+        is_free = name in guessed and len({own.type for _, own in seen}) == 1
+        for at, own in seen:
+            kind = rezoned(own, today)
+            if _next_type(today.type, kind, is_free=is_free) in (None, today.type):
                 continue
             if NEEDED not in marks(own) and own.name not in request.misfits.get(at, ()):
-                doubted.append(today[name].with_name(own.name))
-            elif (wider := wider_type(fields[name].type, kind)) is not None:
-                if _as_written(fields[name].with_type(wider), request.spec).type == today[name].type:
-                    raise unstorable(name, "it has nanoseconds")
+                doubts[at].append(today.with_name(own.name))
+            elif (wider := _next_type(fields[name].type, kind, is_free=is_free)) is not None:
                 fields[name] = _marked(fields[name].with_type(wider), marks(fields[name]) - {FINAL})
-        if doubted:
-            doubts[at] = _wanted(doubted)
-    return doubts
+                if _as_written(fields[name], request.spec).type == today.type:
+                    raise unstorable(name, "it has nanoseconds")
+    return {at: _wanted(doubted) for at, doubted in doubts.items()}
+
+
+def _with_values(names: Collection[str], schemas: Sequence[Any]) -> dict[str, list[tuple[int, Any]]]:
+    """The files' own fields for each of these columns, with the positions of their schemas."""
+    found = defaultdict(list)
+    for at, schema in enumerate(schemas):
+        for name, own in zip(as_spelled_in(names, schema.names), schema, strict=True):
+            if name in names and EMPTY not in marks(own):
+                found[name].append((at, own))
+    return found
+
+
+def _next_type(fixed: Any, own: Any, *, is_free: bool) -> Any:
+    """`is_free`: no value needs `fixed`. pandas guesses floats, which cannot hold long integers."""
+    wider = wider_type(fixed, own)
+    return portable(pa.field("", own)).type if is_free and wider == fixed and not holds_all(fixed, own) else wider
 
 
 def _as_written(field: Any, spec: DatasetSpec) -> Any:

@@ -110,6 +110,8 @@ WIDER = {
     "unsigned": (pa.array([-1]), pa.array([2**64 - 1], pa.uint64())),
     "micro": (pa.array([1], pa.timestamp("ms", "UTC")), pa.array([1], pa.timestamp("us", "Asia/Tokyo"))),
     "null": (pa.array([None]), pa.array([5])),
+    "ids": (pa.array([None], pa.float64()), pa.array([2**60 + 1])),
+    "view": (pa.array([[1]], pa.list_view(pa.int8())), pa.array([[999]])),
     "empty": (pa.array([[]]), pa.array([[1, 2]])),
     "guessed": (pa.array([[]], pa.list_(pa.string())), pa.array([[{"a": 1}]])),
     "nested": (pa.array([{"a": [1], "b": None}]), pa.array([{"a": [1.5], "b": True}])),
