@@ -13,7 +13,7 @@ from idunno.runner.datasets.kept_columns import unite
 
 def united(fixed, own, format="parquet", **options):
     kept, of_file = (bytes(pa.schema({"v": kind}).serialize()) for kind in (fixed, own))
-    spec = DatasetSpec(input="file:///in/", output="file:///out/", keep=("v",), format=format)
+    spec = DatasetSpec(model="m", input="file:///in/", output="file:///out/", keep=("v",), format=format)
     found = unite(UniteKept(kept, [of_file], spec, False, misfits={0: ["v"]}, **options))
     return schema_of(found.kept).types[0], found.converts
 
