@@ -124,7 +124,7 @@ def with_key_types(inputs: Inputs, rules: KeyRules) -> Inputs:
             if row[key] and row[key] in texts and row[key] not in values:
                 misfits[folder] = (
                     f"its folder has {row[key]!r} for the key {key!r}, which is {_TYPES[kind].name} in the dataset: "
-                    f"rename the folder, or choose another output, with {_option(key, wider)}"
+                    f"rename the folder, or give {_option(key, wider)}"
                 )
         if texts != spelled:
             notes.append(f"{key}={NULL} is a missing value: {_option(key, 'string')} makes it a word")

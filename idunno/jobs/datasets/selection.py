@@ -43,7 +43,7 @@ class Condition(NamedTuple):
         if bool(_NUMBER.fullmatch(value)) != bool(_NUMBER.fullmatch(bound)):
             raise InvalidArgument(
                 f"--where cannot compare {self.key}={value[:80]} with {bound[:80]}, since only one is a number: "
-                "write the value as the partitions do, or leave this one out with --exclude"
+                "write the value as the partitions do, or list the wanted values after ="
             )
         if _NUMBER.fullmatch(bound):
             return bool(compare(Decimal(value), Decimal(bound)))
