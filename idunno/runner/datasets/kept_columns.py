@@ -261,7 +261,8 @@ def unite(request: UniteKept) -> Inspected:
     doubts = _widen(fields, guessed, schemas, request) if request.can_widen else {}
     for name in (name for name in before if _is_final(name, request)):
         fields[name] = _final(before[name], fields[name].type)
-    check_writable(list(fields.values()), () if request.is_new else before, request.keys, request.spec)
+    late = [name for name, field in fields.items() if LATE in marks(field)]
+    check_writable(list(fields.values()), late, request.keys, request.spec)
     widened = [name for name in before if _is_widened(before[name], fields[name], request)]
     changing = widened if request.spec.format in ("parquet", "delta") else []  # text has no types
     risky = [fields[name] for name in changing if not holds_all(fields[name].type, before[name].type)]

@@ -17,10 +17,10 @@ from idunno.runner.datasets.delta.files import storable, unstorable
 from idunno.runner.datasets.input_types import with_schema
 
 
-def check_writable(kept: Sequence[Any], written: Collection[str], keys: Mapping[str, str], spec: DatasetSpec) -> None:
-    """Raises InvalidArgument. `written`: the kept columns that earlier parts have."""
+def check_writable(kept: Sequence[Any], late: Collection[str], keys: Mapping[str, str], spec: DatasetSpec) -> None:
+    """Raises InvalidArgument. `late`: the kept columns that are renamed if their names clash."""
     if spec.format == "delta":
-        _check_delta(kept, written, keys)
+        _check_delta(kept, late, keys)
     elif spec.format == "parquet":
         _check_parquet(kept)
 
@@ -34,16 +34,13 @@ def _check_parquet(fields: Sequence[Any]) -> None:
             raise InvalidArgument(f"Parquet cannot store the column {field.name!r} ({error}): {advice}") from error
 
 
-def _check_delta(kept: Sequence[Any], written: Collection[str], keys: Mapping[str, str]) -> None:
+def _check_delta(kept: Sequence[Any], late: Collection[str], keys: Mapping[str, str]) -> None:
     from idunno.runner.datasets.delta.commits import check_column, check_key
 
     for names in _clashes(keys):
         raise InvalidArgument(f"{_confused('keys', names)}: rename the folders, or choose another --format")
-    for names in _clashes(field.name for field in kept):
-        if not set(names) <= set(written):  # earlier releases have stored the later one as input_NAME
-            raise InvalidArgument(
-                f"{_confused('columns', names)}: rename one in the input, or choose another output, and --keep only one"
-            )
+    for names in _clashes(field.name for field in kept if field.name not in late):
+        raise InvalidArgument(f"{_confused('columns', names)}: rename one in the input, or --keep only one")
     for key, kind in keys.items():
         check_key(key, kind)
     stored = [pa.field(field.name, storable(field.name, field.type)) for field in kept]

@@ -247,7 +247,6 @@ def test_the_type_widening_of_a_delta_input_keeps_history(lake, format):
 @pytest.mark.parametrize(
     ("first", "second", "words"),
     [
-        ({"gsp": [1]}, {"gsp": [1], "GSP": [2]}, "gsp, GSP differ only by case"),
         ({"s": [[{"gsp": 1}]]}, {"s": [[{"gsp": 1, "GSP": 2}]]}, "gsp, GSP differ only by case"),
         ({"v": [1]}, {"v": [1], "t": pa.array([1], pa.time64("us"))}, "--schema t=string"),
         ({"t": pa.array([1000], pa.timestamp("ns"))}, {"t": pa.array([1], pa.timestamp("ns"))}, "nanoseconds"),
@@ -264,6 +263,17 @@ def test_what_delta_cannot_store_fails_in_the_plan(lake, first, second, words):
         assert words in lake.info.reason
     assert (lake.files(), (lake.folder / "new").exists()) == (files, False)
     lake.run("named", output="text/", keep=[name := list(second)[-1]], schema={name: "string"}, format="delta")
+
+
+def test_columns_that_differ_by_case_fail_in_the_plan_unless_one_comes_later(lake):
+    options = {"keep_all": True, "format": "delta"}
+    put(lake, 0, {"gsp": [1]})
+    lake.run("named", **options)
+    put(lake, 1, {"gsp": [1], "GSP": [2]})
+    lake.run("named", **options)
+    assert set(query(lake.output)["input_GSP"].to_pylist()) == {None, 2}
+    lake.run("named", state="failed", output="new/", **options)
+    assert ("gsp, GSP" in lake.info.reason, (lake.folder / "new").exists()) == (True, False)
 
 
 def test_keys_that_differ_by_case_fail_in_the_plan(lake):
