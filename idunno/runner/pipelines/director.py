@@ -104,8 +104,8 @@ class Director:
         starts = [zlib.crc32(name.encode()) for name, _ in split.piece.files] if split else [0]
         if split and split.piece.is_table_group:
             counts = split.piece.file_rows
-            shifts: Array = np.repeat(np.add(starts, counts) - np.cumsum(counts), counts)
-            return np.take(shifts, rows) + rows
+            numbers: Array = np.repeat(np.add(starts, counts) - np.cumsum(counts), counts)[rows] + rows
+            return numbers
         return np.take(starts, in_file) if len(starts) > 1 else starts[0] + in_file
 
     def _call(self, step: int, rows: Array) -> Generator[Direction, bytes, StageOutputs]:
