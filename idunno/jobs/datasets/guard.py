@@ -18,7 +18,7 @@ from idunno.jobs.datasets.keys import folded
 from idunno.jobs.datasets.manifest import Manifest, Part
 from idunno.jobs.datasets.outcome import obsolete_parts
 from idunno.jobs.datasets.pieces import TABLE_KINDS
-from idunno.jobs.datasets.reuse import Earlier
+from idunno.jobs.datasets.reuse import Earlier, stem_of
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.store import Entry
@@ -89,36 +89,43 @@ class Guard:
     def _leaving(self, planned: Manifest, earlier: Earlier) -> Iterator[tuple[Part, Entry, int]]:
         """The inputs whose good rows the plan takes out of a part, each with their number."""
         obsolete = {part.name for part in obsolete_parts(planned, self._selection, delete=self._spec.delete)}
-        staying: dict[str, set[Entry]] = defaultdict(set)
+        staying: dict[str, set[str]] = defaultdict(set)
         for part in planned.parts:
-            if part.before is not None:
-                staying[part.before.name].update(part.inputs)
+            if part.carry and part.state == "pending":
+                staying[part.carry.part].update(file.name for file in part.inputs)
             elif part.state == "done" and part.name not in obsolete:
-                staying[part.name].update(part.inputs)
+                staying[part.name].update(file.name for file in part.inputs)
+            elif part.state == "pending" and part.error:  # it fails before it replaces anything
+                staying[stem_of(part.name)].update(file.name for file in part.inputs)
         for part in self._done:
             if (good := part.rows - part.row_errors) > 0 and earlier.has_rows(part):
+                kept = staying[part.name] | staying[stem_of(part.name)] | part.replaced
                 counted = zip(part.inputs, part.rows_by_input(), strict=True)
-                yield from ((part, one, min(rows, good)) for one, rows in counted if one not in staying[part.name])
+                yield from ((part, file, min(rows, good)) for file, rows in counted if file.name not in kept)
 
     def _cause(self, part: Part, file: Entry, earlier: Earlier, *, is_new_recipe: bool) -> str:
         """Why the input's results would be lost; "" if they are made again, or may go."""
-        if (present := self._files.get(file.name)) is not None:
-            return _rewrite_cause(part, earlier) if present == file and self._is_history(part) else ""
-        if file.name in self._inputs.empty:
-            return ""
-        if not self._spec.delete or not self._selection.reaches(part):
+        if file.name in self._files:
+            must_stay = self._files[file.name] == file and self._is_history(part)
+        else:
+            must_stay = not self._spec.delete or not self._selection.reaches(part)
+        if must_stay:
             return _rewrite_cause(part, earlier)
-        if not self._selection.matches(file.name):
-            return ""
-        if key := self._selection.lacking_key(file.name):
+        is_missing = file.name not in self._files and file.name not in self._inputs.empty
+        is_wanted = is_missing and self._selection.matches(file.name)
+        return self._why_not_gone(part, file.name, is_new_recipe=is_new_recipe) if is_wanted else ""
+
+    def _why_not_gone(self, part: Part, name: str, *, is_new_recipe: bool) -> str:
+        """Why the rows of an earlier input may still exist, although the run has no such input."""
+        if key := self._selection.lacking_key(name):
             return f"they are older than the partition key {key}, so --where cannot tell which of them to leave"
         if self._spec.all or is_new_recipe:
             return ""
-        if file.name in self._inputs.listed:
+        if name in self._inputs.listed:
             return "their files are still there, but other files would now be taken for the input"
         if (kind := self._last.options.get("input_format")) != self._inputs.kind and not self._are_tables(kind):
             return f"the input has no more {kind or 'table'} files, but only others"
-        if folder_of(file.name) in self._inputs.doubtful and self._is_history(part):
+        if folder_of(name) in self._inputs.doubtful and self._is_history(part):
             return "their rows may be in files that OPTIMIZE has made, where they cannot be told from new ones"
         return ""
 

@@ -6,6 +6,7 @@ been compacted: the files of each Bundle stand for its sources.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
@@ -63,12 +64,13 @@ def origins(files: Iterable[LiveFile], moves: Iterable[Move], is_known: IsKnown)
 
 
 class _Tracer:
-    """A table's files, as its rearrangements are undone from the newest to the oldest."""
+    """A table's files, as its rearrangements are undone from the newest to the oldest. Files that
+    have exchanged rows are in one set, which is named by one of them."""
 
     def __init__(self, live: Sequence[LiveFile], is_known: IsKnown) -> None:
-        self._is_known = is_known
+        self._is_known, self._live = is_known, live
         self._files = {file.id: file for file in live}
-        self._bundle_of: dict[FileId, Bundle] = {}  # by each source
+        self._parents: dict[FileId, FileId] = {}
         self.broken: list[LiveFile] = []
 
     def undo(self, added: Sequence[LiveFile], removed: Sequence[LiveFile]) -> None:
@@ -78,22 +80,23 @@ class _Tracer:
         if len(present) < len(added) or any(file.id in self._files for file in removed):
             self.broken += present
             return
-        sources = [replace(file, partition=present[0].partition) for file in removed]
-        bundle = self._joined(present, sources)
+        root = self._set_of(present[0].id)
+        for file in (*added, *removed):
+            self._parents[self._set_of(file.id)] = root
         for file in present:
-            del self._files[file.id]
-            self._bundle_of.pop(file.id, None)
-        self._files |= {file.id: file for file in sources}
-        self._bundle_of |= {file.id: bundle for file in bundle.sources}
+            self._files.pop(file.id, None)
+        self._files |= {file.id: replace(file, partition=present[0].partition) for file in removed}
 
     def bundles(self) -> list[Bundle]:
-        return list({id(bundle): bundle for bundle in self._bundle_of.values()}.values())
+        bundles: dict[FileId, Bundle] = defaultdict(lambda: Bundle([], []))
+        for file in (file for file in self._live if file.id in self._parents):
+            bundles[self._set_of(file.id)].files.append(file)
+        for file in (file for file in self._files.values() if file.id in self._parents):
+            bundles[self._set_of(file.id)].sources.append(file)
+        return list(bundles.values())
 
-    def _joined(self, undone: Sequence[LiveFile], sources: list[LiveFile]) -> Bundle:
-        """The bundle of these sources, with all later ones that took rows of the undone files."""
-        undone_ids = {file.id for file in undone}
-        later = {id(bundle): bundle for file in undone if (bundle := self._bundle_of.get(file.id))}.values()
-        files = [file for file in undone if file.id not in self._bundle_of]
-        files += [file for bundle in later for file in bundle.files]
-        others = [file for bundle in later for file in bundle.sources if file.id not in undone_ids]
-        return Bundle(files, [*sources, *others])
+    def _set_of(self, file: FileId) -> FileId:
+        while (parent := self._parents.get(file, file)) != file:
+            self._parents[file] = self._parents.get(parent, parent)  # which shortens the next search
+            file = self._parents[file]
+        return file

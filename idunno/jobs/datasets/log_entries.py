@@ -62,7 +62,7 @@ def parse_entry(url: str, content: bytes) -> LogEntry:
         actions = msgspec.json.Decoder(_Action).decode_lines(content)
         removes, adds = [one.remove for one in actions if one.remove], [one.add for one in actions if one.add]
         moves = [*_data_change(removes, adds), *_rearrangements(removes, adds)]
-    except (msgspec.MsgspecError, RecursionError, ValueError, LookupError, TypeError) as error:
+    except (msgspec.MsgspecError, RecursionError, ValueError, LookupError, TypeError, AttributeError) as error:
         raise InvalidArgument(f"{url} cannot be read ({error}): restore it, or copy it again") from error
     return LogEntry(next((str(one.commit_info.operation) for one in actions if one.commit_info), ""), moves)
 

@@ -28,6 +28,7 @@ SUCCESS: Final = "_SUCCESS"
 MAGIC: Final = b'{"idunno":'
 BYTES_MAX: Final = 512 * 1024**2
 REMOVED_MAX: Final = 10_000
+RECIPES_MAX: Final = 8
 _PART_NAME: Final = re.compile(r"(?s).+\.\d{5,6}\.(parquet|csv|jsonl)")
 _OPTIONS: Final = ("keep", "keep_all", "column", "params", "format", "escape_formulas", "schema", "per_file")
 
@@ -44,7 +45,7 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     span: Span | None = None  # None: all rows
     version: str = ""  # its own, if it is done
     rows: Natural = 0  # while it is pending: those of an earlier part of its file
-    row_errors: Natural = 0
+    row_errors: Natural = 0  # while it is pending: those of all earlier parts of its file
     error: str = ""  # why it is still pending
     task: int | None = None  # that writes it, until the run has committed
     is_orphan: bool = False  # its inputs are gone
@@ -56,7 +57,8 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     file_rows: list[Natural] | None = None  # of each input, in a group of tables
     widenings: Natural = 0  # as in Manifest, when it was written
     carry: Carry | None = None  # until the part that it names is gone
-    before: Part | None = None  # while it is pending: a finished part whose results must not be forgotten
+    before: Part | None = None  # while it is pending: the finished part whose rows or name it takes
+    replaced: frozenset[str] = frozenset()  # inputs of a group for which another part counts (unfinished.py)
 
     @property
     def is_copy(self) -> bool:
@@ -71,6 +73,16 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     def rows_by_input(self) -> list[int]:
         """Of a finished part."""
         return self.file_rows or ([self.rows] if len(self.inputs) == 1 else [1] * len(self.inputs))
+
+
+class Recipe(msgspec.Struct, frozen=True):
+    """What an earlier manifest said about its parts' columns. The fields are those of Manifest."""
+
+    model: str
+    options: dict[str, Any]
+    types: Types
+    first_kept: bytes | None
+    widenings: Natural
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,6 +103,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     output_bundles: list[Bundle] = []  # of an output that is a Delta table: its compacted parts
     restored_to: int | None = None  # its state after a RESTORE, until the run has committed
     retired: list[Part] = []  # its latest removed parts, which a RESTORE may bring back
+    recipes: dict[str, Recipe] = {}  # the latest ones before its own, by `options_hash`, for the same reason
     widenings: Natural = 0  # how often a kept column has got another type, so that earlier parts are converted
     removed: list[str] = []  # parts that were deleted; a frozen worker may yet write them again
     notes: dict[str, Note] = {}  # an example of each cause that a part names
@@ -166,6 +179,8 @@ def decode(content: bytes, folder: str) -> Manifest:
                 raise ValueError(f"{name[:200]!r} is not the name of a part")
         if len({part.name for part in parts}) < len(parts):
             raise ValueError("a part is listed twice")
+        if any("//" in f"/{file.name}/" for part in records for file in part.inputs):
+            raise ValueError("an input has no valid name")
         if not all(part.inputs and len(part.inputs) == len(part.rows_by_input()) for part in records):
             raise ValueError("the inputs of a part are missing")
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -179,7 +194,21 @@ def decode(content: bytes, folder: str) -> Manifest:
 def continuing(manifest: Manifest, last: Manifest) -> Manifest:
     """A new run's manifest, with all that the last one says about the output."""
     names = ("parts", "removed", "notes", "output_bundles", "restored_to", "retired", "widenings")
-    return replace(manifest, **{name: getattr(last, name) for name in names})
+    recipes = dict(last.recipes)
+    if last.is_delta and last.options_hash != manifest.options_hash:
+        recipes.pop(last.options_hash, None)
+        recipes[last.options_hash] = Recipe(last.model, last.options, last.types, last.first_kept, last.widenings)
+    kept = dict(list(recipes.items())[-RECIPES_MAX:])
+    return replace(manifest, recipes=kept, **{name: getattr(last, name) for name in names})
+
+
+def with_recipe_of_parts(manifest: Manifest) -> Manifest:
+    """The manifest with the options and types of its parts, which a RESTORE has brought back."""
+    hashes = {part.options for part in manifest.parts}
+    known = [recipe for options, recipe in manifest.recipes.items() if options in hashes]
+    if manifest.options_hash in hashes or not known:
+        return manifest
+    return replace(manifest, **msgspec.structs.asdict(known[-1]))
 
 
 def with_outcomes(manifest: Manifest, outcomes: Outcomes, notes: Mapping[str, Note] | None = None) -> Manifest:
@@ -202,6 +231,8 @@ def _ended(part: Part, outcome: Receipt | str) -> Iterator[Part]:
         yield replace(part, task=None, error=outcome)
         return
     is_copy = part.is_copy
+    # Rows that stay were made from the files as they were then.
+    referenced = part.referenced if part.carry and not part.carry.prefers_new else outcome.referenced
     carry = part.carry if part.carry and part.carry.part != part.name else None
     part = replace(
         part,
@@ -226,7 +257,7 @@ def _ended(part: Part, outcome: Receipt | str) -> Iterator[Part]:
         rows=outcome.rows,
         row_errors=outcome.errors,
         notes=outcome.notes or None,
-        referenced=outcome.referenced,
+        referenced=referenced,
         is_recent=True,
     )
 
@@ -235,20 +266,6 @@ def failed_part(group: Part, file: Entry, error: str) -> Part:
     """The record of a group's file that has failed by itself. No file has its name."""
     name = part_name(f"{file.name}.failed", 0, group.name.rpartition(".")[2])
     return Part(name, "pending", [file], group.model, group.options, error=error)
-
-
-def without_unfinished_copies(manifest: Manifest, output: Mapping[str, Entry]) -> Manifest:
-    """The manifest in which finished parts stand again for those that were to take their rows."""
-    parts, removed = {part.name: part for part in manifest.parts}, list(manifest.removed)
-    for part in manifest.parts:
-        if (before := part.before) is None or part.state != "pending":
-            continue
-        if before.name != part.name:
-            removed.append(parts.pop(part.name).name)
-        elif part.carry and part.name in output and output[part.name].version != before.version:
-            before = replace(before, version=output[part.name].version, digest="")  # only the receipt was lost
-        parts[before.name] = before
-    return replace(manifest, parts=list(parts.values()), removed=removed)
 
 
 def none_recent(manifest: Manifest) -> Manifest:

@@ -138,10 +138,10 @@ class Planner:
 
     def _splits(self, pending: Sequence[Part]) -> list[Split]:
         last_of_file = {part.inputs[0].name: part for part in pending if part.is_scored}
-        reproduced = self._reproduced() if self._inputs.has_media else set()
-        return [self._split(part, last_of_file.get(part.inputs[0].name) is part, reproduced) for part in pending]
+        limits = self._unread_limits(pending) if self._inputs.has_media else {}
+        return [self._split(part, last_of_file.get(part.inputs[0].name) is part, limits) for part in pending]
 
-    def _split(self, part: Part, is_last: bool, reproduced: set[str]) -> Split:
+    def _split(self, part: Part, is_last: bool, unread_limits: Mapping[str, int]) -> Split:
         """`is_last`: of its file."""
         output, table, first = self._earlier.output, self._inputs.delta, part.inputs[0].name
         replaces = output[part.name].version if part.name in output else ABSENT
@@ -166,18 +166,25 @@ class Planner:
             had_rows=may_be_emptied and bool(part.rows) and not is_table_group,
             filled=filled if may_be_emptied and is_table_group else [],
             carry=part.carry,
-            unread_max=part.row_errors if first in reproduced and not part.carry else None,
+            unread_max=None if part.carry else unread_limits.get(first),
         )
 
-    def _reproduced(self) -> set[str]:
-        """The tables whose results must not turn into errors if the files that they name have
-        expired: all with `--no-delete`, or else those that have no reason for other results."""
+    def _unread_limits(self, pending: Sequence[Part]) -> dict[str, int]:
+        """For tables whose results must not turn into errors if the files that they name have
+        expired: how many of those were unreadable before."""
         if not self._spec.delete:
-            return set(self._maker.had_rows)
+            return {part.inputs[0].name: part.row_errors for part in pending if part.rows}
         recipe, files = (self._manifest.model, self._manifest.options_hash), set(self._inputs.files)
-        same = (part for part in self._manifest.parts if part.version and (part.model, part.options) == recipe)
-        there = (part for part in same if self._earlier.has_rows(part) and part.inputs[0] in files)
-        return set() if self._spec.all else {part.inputs[0].name for part in there}
+        same = [part for part in self._manifest.parts if part.version and (part.model, part.options) == recipe]
+        same = [] if self._spec.all else list(filter(self._earlier.has_rows, same))
+        unchanged = {part.inputs[0].name for part in same if part.inputs[0] in files}
+        compacted: dict[str, int] = defaultdict(int)  # the errors of each folder whose files may have other names now
+        for part in same:
+            if part.inputs[0] not in files and (folder := folder_of(part.inputs[0].name)) in self._inputs.doubtful:
+                compacted[folder] += part.row_errors
+        names = {part.inputs[0].name: part.row_errors for part in pending}
+        limits = {name: compacted[folder_of(name)] for name in names if folder_of(name) in compacted}
+        return limits | {name: names[name] for name in unchanged & names.keys()}
 
     def _report(self, manifest: Manifest, pending: Sequence[Part]) -> DatasetReport:
         emptied, output = self._reuse.emptied, self._earlier.output

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, count, pairwise
 from typing import Final, NamedTuple
@@ -46,19 +46,25 @@ class PartMaker:
         self._taken = {stem_of(name) for name in (*manifest.removed, *(part.name for part in manifest.parts))}
         self.had_rows: dict[str, int] = {}
         """By the name of each table with results, or of the first file of a group of others."""
-        self.had_errors: dict[str, int] = defaultdict(int)
+        finished, pending = Counter[str](), Counter[str]()
         for part in filter(earlier.has_rows, manifest.parts):
             counted = zip(part.inputs, part.file_rows or [part.rows], strict=False)
             self.had_rows |= {file.name: rows for file, rows in counted if rows}
-            self.had_errors[part.inputs[0].name] += part.row_errors
+            if part.version:
+                finished[part.inputs[0].name] += part.row_errors
+            else:
+                pending[part.inputs[0].name] = part.row_errors
+        self._had_errors = finished | pending
+        self._finished = {part.name: part for part in manifest.parts if part.state == "done"}
 
     def pending(self, name: str, inputs: list[Entry], span: Span | None = None, error: str = "") -> Part:
         manifest, first, partition = self._manifest, inputs[0].name, None
         if manifest.is_delta:
             partition = {key: _text(self._inputs.partitions[folder_of(first)][key]) for key in self._keys}
         part = Part(self._tagged(name), "pending", inputs, manifest.model, manifest.options_hash, span, error=error)
-        rows, errors = self.had_rows.get(first, 0), self.had_errors.get(first, 0)
-        return replace(part, rows=rows, row_errors=errors, partition=partition, widenings=manifest.widenings)
+        rows, errors = self.had_rows.get(first, 0), self._had_errors[first]
+        part = replace(part, rows=rows, row_errors=errors, partition=partition, widenings=manifest.widenings)
+        return replace(part, before=self._finished.get(part.name))
 
     def group_name(self, first: Entry) -> str:
         """An old group may still be named after a file that has left it, and now comes back. The
@@ -78,12 +84,13 @@ class PartMaker:
         rows = [last - first for first, last in ranges]
         name = part.name if len(staying) == len(part.inputs) else self.group_name(staying[0])
         copy = self.carrying(part, Carry(part.name, ranges), name)
-        return replace(copy, inputs=list(staying), rows=sum(rows), file_rows=rows if part.file_rows else None)
+        file_rows = rows if part.file_rows else None
+        return replace(copy, inputs=list(staying), rows=sum(rows), file_rows=file_rows, replaced=frozenset())
 
     def carrying(self, part: Part, carry: Carry, name: str = "") -> Part:
         """The part's successor. It names the same model, since rows of that one stay."""
         name, widenings = self._tagged(name or part.name), self._manifest.widenings
-        before = replace(part, is_orphan=False)
+        before = replace(part, is_orphan=False, error="")
         return replace(before, name=name, state="pending", version="", widenings=widenings, carry=carry, before=before)
 
     def _tagged(self, name: str) -> str:
@@ -113,7 +120,7 @@ class Reuse:
         """Inputs that are gone from groups which are written again. That deletes their rows."""
         recorded = [part for part in manifest.parts if part.state != "superseded"]
         self.parts = list(self._groups(recorded) if inputs.kind in GROUPED else self._tables(recorded))
-        self.parts += self._widened_orphans(recorded)
+        self.parts += list(self._copied_orphans(recorded))
 
     def new_files(self) -> list[Entry]:
         """The inputs that none of the parts has."""
@@ -131,12 +138,14 @@ class Reuse:
         earlier = {part.name: part for part in (*self._manifest.parts, *failing)}
         for part in (part for part in earlier.values() if part.name not in planned):
             is_replaced = part.name in copied or any(file.name in self._files for file in part.inputs)
+            is_replaced |= len(part.replaced) == len(part.inputs)
             if is_replaced or (part.state == "done" and self._is_lost(part)):
                 yield replace(part, state="superseded", is_orphan=False)
             elif len(part.inputs) == 1 and part.inputs[0].name in self.emptied:
-                yield replace(part, state="pending", error=EMPTIED, is_orphan=False)
+                before = replace(part, error="") if part.state == "done" else None
+                yield replace(part, state="pending", error=EMPTIED, is_orphan=False, before=before)
             else:
-                yield replace(part, is_orphan=True)
+                yield replace(part, is_orphan=True, error="" if part.state == "done" else part.error)
 
     def to_score(self) -> list[Entry]:
         """The inputs that lack current results."""
@@ -177,7 +186,9 @@ class Reuse:
         return bool(self._spec.retry_errors and part.row_errors) or part.name in self._earlier.stale
 
     def _kept(self, part: Part) -> Part:
-        return self.maker.copy(part, part.inputs) if self._is_narrow(part) else replace(part, is_orphan=False)
+        if self._is_narrow(part):
+            return self.maker.copy(part, part.inputs)
+        return replace(part, is_orphan=False, error="")
 
     def _successor(self, part: Part, name: str) -> Part:
         """Of a part whose inputs are all unchanged. A retry turns no result into an error."""
@@ -193,14 +204,16 @@ class Reuse:
             yield from self._table_group(group)
         by_file: dict[str, list[Part]] = defaultdict(list)
         for part in () if self._spec.all else recorded:
-            if part.inputs == [self._unclaimed.get(part.inputs[0].name)] and self._has_recipe(part):
+            if part.inputs == [self._unclaimed.get(part.inputs[0].name)]:
                 by_file[part.inputs[0].name].append(part)
         for parts in by_file.values():
-            if _are_consecutive([part.span for part in parts]) and not all(part.error for part in parts):
+            parts.sort(key=lambda part: part.span.first if part.span else 0)
+            has_failed = all(part.error and part.state == "pending" for part in parts)
+            if _are_consecutive([part.span for part in parts]) and all(map(self._has_recipe, parts)) and not has_failed:
                 yield from (self._successor(part, self._in_format(part.name)) for part in parts)
 
     def _table_group(self, group: Part) -> Iterator[Part]:
-        """Its tables are treated as if each had a part. Those that leave are planned anew."""
+        """Its tables are treated as if each had a part. Those that leave are planned again."""
         staying = self._staying(group)
         if all(file.name not in self._files for file in group.inputs) and staying in ([], group.inputs):
             return  # an orphan
@@ -218,7 +231,8 @@ class Reuse:
     def _groups(self, recorded: Iterable[Part]) -> Iterator[Part]:
         """Of files that are one row each."""
         for part in recorded:
-            if present := [self._unclaimed[file.name] for file in part.inputs if file.name in self._unclaimed]:
+            names = (file.name for file in part.inputs if file.name not in part.replaced)
+            if present := [self._unclaimed[name] for name in names if name in self._unclaimed]:
                 yield self._group(part, present)
             for file in present:
                 del self._unclaimed[file.name]
@@ -231,8 +245,7 @@ class Reuse:
         if staying == part.inputs:
             return self._kept(part)
         if has_results and (emptied := _emptied(part.inputs, present)):
-            failing = self.maker.pending(part.name, part.inputs, error=f"{min(emptied)}: {EMPTIED}")
-            return replace(failing, before=part if part.state == "done" else None)
+            return self.maker.pending(part.name, part.inputs, error=f"{min(emptied)}: {EMPTIED}")
         if self._can_copy(part) and any(self._is_irreplaceable(part, file) for file in staying):
             return self._trimmed(part, staying)
         self.dropped |= {file.name for file in part.inputs if file.name not in self._files}
@@ -243,7 +256,7 @@ class Reuse:
         return self.maker.copy(group, staying)
 
     def _is_unchanged(self, part: Part) -> bool:
-        return all(self._unclaimed.get(file.name) == file for file in part.inputs)
+        return not part.replaced and all(self._unclaimed.get(file.name) == file for file in part.inputs)
 
     def _staying(self, group: Part) -> list[Entry]:
         """The inputs whose rows the output should keep. Rows with errors are scored again with the
@@ -257,17 +270,19 @@ class Reuse:
                 return is_current and self._unclaimed.get(file.name) == file
             return file.name in self.emptied or self._outlives(group)
 
-        return list(filter(stays, group.inputs))
+        return [file for file in group.inputs if file.name not in group.replaced and stays(file)]
 
     def _is_irreplaceable(self, part: Part, file: Entry) -> bool:
         return file.name not in self._files or part.model != self._manifest.model
 
-    def _widened_orphans(self, recorded: Iterable[Part]) -> list[Part]:
-        """Parts that stay without their inputs must have the types of all others too."""
+    def _copied_orphans(self, recorded: Iterable[Part]) -> Iterator[Part]:
+        """Rows that stay without their inputs need the types of all others, and only one part."""
         placed = {part.before.name if part.before else part.name for part in self.parts}
-        narrow = (part for part in recorded if self._is_narrow(part) and part.name not in placed)
-        orphans = (part for part in narrow if all(file.name not in self._files for file in part.inputs))
-        return [self.maker.copy(part, part.inputs) for part in orphans if self._outlives(part) and self._can_copy(part)]
+        for part in recorded:
+            if (self._is_narrow(part) or part.replaced) and part.name not in placed and self._outlives(part):
+                gone = [file for file in part.inputs if file.name not in self._files and file.name not in part.replaced]
+                if gone and self._can_copy(part):
+                    yield self.maker.copy(part, gone)
 
     def _in_format(self, name: str) -> str:
         return f"{stem_of(name)}.{self._spec.format}"

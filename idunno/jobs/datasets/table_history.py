@@ -41,8 +41,11 @@ class TableHistory:
         done = [part for part in last.parts if part.state == "done"] if last else []
         self._scored = {file.name: file for part in done for file in part.inputs}
         self._by_file: dict[tuple[str, str], list[str]] = defaultdict(list)
-        for name, file in self._scored.items():
-            self._by_file[name.rpartition("/")[2], _vector_in(file)].append(name)
+        pending = {
+            file.name for part in (last.parts if last else ()) if part.state == "pending" for file in part.inputs
+        }
+        for name in self._scored.keys() - pending:
+            self._by_file[name.rpartition("/")[2], _vector_in(self._scored[name])].append(name)
 
     def as_input(self, name: str, file: DataFile) -> Entry:
         """The input, as the manifest has it if that is the same file. The size of one that was
@@ -67,7 +70,8 @@ class TableHistory:
         untraced = lineage.origins(successors.values(), moves, self._has_results).untraced
         doubtful = {folder_of(name) for name, file in successors.items() if file.id in untraced}
         doubtful |= {partition_folder(self._snapshot.keys, file.partition) for file in broken}
-        folders, is_traced = self._pull_in(new, missing, moves, set(pulled_in))
+        older = [Move(bundle.sources, bundle.files, changes_data=False) for bundle in self._remembered]
+        folders, is_traced = self._pull_in(new, missing, [*moves, *older], set(pulled_in))
         return Traced(bundles, doubtful, sorted(folders), is_complete=is_traced and not untraced)
 
     def _pull_in(

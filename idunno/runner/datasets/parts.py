@@ -26,6 +26,7 @@ from idunno.jobs.datasets.notes import Notes
 from idunno.jobs.datasets.pieces import WITHOUT_COLUMNS, Scoring
 from idunno.models.results import Block
 from idunno.runner.datasets.delta.files import as_stored, storable
+from idunno.runner.datasets.delta.statistics import columns_with_nan, record_nan
 from idunno.runner.datasets.delta.vectors import deleted_rows
 from idunno.runner.datasets.input_types import as_given_type, schema_of
 from idunno.runner.datasets.kept_columns import EMPTY, LATE, as_spelled_in, kept_misfit, marks, repeats_key
@@ -192,6 +193,7 @@ class PartWriter:
         self._unwritten = 0  # their rows
         self._sink = io.BytesIO()
         self._writer: Any = None
+        self._with_nan: set[str] = set()
         if self._format == "delta":
             schema = pa.schema({field.name: storable(field.name, field.type) for field in schema})
         if self._format in ("parquet", "delta"):
@@ -219,6 +221,8 @@ class PartWriter:
             self._write_group()
         for note in self._writer.finish() if self._format == "csv" else ():
             notes.add(note)
+        if self._format == "delta":
+            record_nan(self._writer, self._with_nan)
         if self._writer is not None:
             self._writer.close()
         yield self._written()
@@ -231,7 +235,8 @@ class PartWriter:
             if self._writer is None:
                 self._sink.writelines(_json_lines(batch))
             elif self._format == "delta":
-                self._writer.write(as_stored(batch, self._writer.schema))
+                self._writer.write(stored := as_stored(batch, self._writer.schema))
+                self._with_nan |= columns_with_nan(stored)
             else:
                 self._writer.write(batch)
 

@@ -21,6 +21,7 @@ from idunno.formats.table_builder import PREFIX
 from idunno.ipc.control import Rewrite, TaskResult
 from idunno.jobs.datasets.pieces import Carry
 from idunno.runner.datasets.delta.files import storable
+from idunno.runner.datasets.delta.statistics import columns_with_nan, record_nan
 from idunno.runner.datasets.input_types import schema_of
 from idunno.runner.datasets.kept_columns import LATE, marks
 from idunno.runner.jobs.task_output import TaskOutput
@@ -89,9 +90,11 @@ def _parquet(earlier: bytes, new: bytes, carry: Carry, columns: _Columns) -> tup
     tables = [pa.parquet.ParquetFile(pa.BufferReader(content)).read() for content in (earlier, new) if content]
     tables[0] = _widened(tables[0], columns.types_in(tables[0].column_names), carry.part)
     failed = [np.asarray(table[columns.error_in(table.column_names)].is_valid(), bool) for table in tables]
-    table, have_failed = _take(tables, failed, carry)
+    table, have_failed = _take([table.replace_schema_metadata() for table in tables], failed, carry)
     sink = io.BytesIO()
-    writers.write_all(writers.batch_writer(sink, "parquet", table.schema, False), table.to_batches(writers.GROUP_ROWS))
+    with writers.parquet_writer(sink, table.schema) as writer:
+        writer.write_table(table, writers.GROUP_ROWS)
+        record_nan(writer, columns_with_nan(table))
     return sink.getvalue(), have_failed
 
 

@@ -70,18 +70,22 @@ async def inputs_of(run: Run, table: InputTable) -> Inputs:
     return await run.runs.offload(lambda: _inputs(run, table, chosen, stored)._replace(listed=files.keys()))
 
 
-def spent_bundles(inputs: Inputs, due: Iterable[Entry]) -> list[Bundle]:
-    """The bundles whose own files are to be scored: all their sources are `due`, or one that VACUUM
-    has deleted."""
+def bundles_of(inputs: Inputs, names: Iterable[str]) -> list[Bundle]:
+    """The bundles that have one of these inputs among their sources."""
     assert inputs.delta is not None
-    files = [inputs.delta.files[file.name] for file in due]
-    is_readable = {(file.stored.folder, file.stored.entry.name): _is_there(file) for file in files}
+    stored = (inputs.delta.files[name].stored for name in names)
+    places = {(file.folder, file.entry.name) for file in stored}
+    return [
+        bundle
+        for bundle in inputs.delta.bundles
+        if any(delta.resolve(inputs.folder, source.path) in places for source in bundle.sources)
+    ]
 
-    def is_spent(bundle: Bundle) -> bool:
-        found = [is_readable.get(delta.resolve(inputs.folder, source.path)) for source in bundle.sources]
-        return False in found or None not in found
 
-    return list(filter(is_spent, inputs.delta.bundles))
+def unreadable(inputs: Inputs, files: Iterable[Entry]) -> list[str]:
+    """The names of those that VACUUM has deleted."""
+    assert inputs.delta is not None
+    return [file.name for file in files if not _is_there(inputs.delta.files[file.name])]
 
 
 def _is_there(file: DataFile) -> bool:
@@ -104,12 +108,15 @@ def _select(run: Run, files: Mapping[str, LiveFile], pulled_in: Iterable[str]) -
 
 async def _locate(run: Run, table: InputTable, files: Collection[LiveFile]) -> dict[str, StoredFile]:
     """The files and their vectors, by path. A listing lacks those of a shallow clone, and may lack
-    the newest ones."""
+    the newest ones. A bundle's sources may come from the manifest, so only listed ones are read."""
     root, listed = table.folder, table.listed
+    sources = [file for bundle in table.traced.bundles for file in bundle.sources]
+    only_listed = {file.path for file in sources} | {file.vector.path for file in sources if file.vector}
+    only_listed -= {file.vector.path for file in table.snapshot.files if file.vector}
     sizes = {file.path: file.size for file in files}
     sizes |= {file.vector.path: 0 for file in files if file.vector and file.vector.path}
     places = await run.runs.offload(lambda: {path: delta.resolve(root, path) for path in sizes})
-    for other in {folder for folder, _ in places.values()} - {root}:
+    for other in {places[path][0] for path in places.keys() - only_listed} - {root}:
         try:
             await run.runs.stores.check(
                 run.record.client, other.removesuffix("/"), run.spec.output, share_results=run.spec.share_results
@@ -119,14 +126,12 @@ async def _locate(run: Run, table: InputTable, files: Collection[LiveFile]) -> d
     stored = {path: StoredFile(own, Entry(name, sizes[path], ABSENT)) for path, (own, name) in places.items()}
     found = {path: listed[name] for path, (own, name) in places.items() if own == root and name in listed}
     stored |= {path: StoredFile(root, entry) for path, entry in found.items()}
-    sources = {file.path for bundle in table.traced.bundles for file in bundle.sources}
-    vacuumed = {path for path in sources & places.keys() if places[path][0] == root}  # unless they are listed
 
     async def find(path: str) -> None:
         if (entry := await run.store.stat(*places[path])) is not None:
             stored[path] = StoredFile(places[path][0], entry)
 
-    await for_each(places.keys() - found.keys() - vacuumed, find, STATS_AT_ONCE)
+    await for_each(places.keys() - found.keys() - only_listed, find, STATS_AT_ONCE)
     return stored
 
 

@@ -13,7 +13,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.jobs.datasets import delta, lineage, outcome
 from idunno.jobs.datasets.delta import LAST_CHECKPOINT, LOG, Bundle, Change, Commit, Described, LiveFile, TablePart
 from idunno.jobs.datasets.log_entries import LogEntry
-from idunno.jobs.datasets.manifest import Manifest, Part
+from idunno.jobs.datasets.manifest import Manifest, Part, with_recipe_of_parts
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import COPIES_SINCE
 from idunno.jobs.store import Entry
@@ -79,9 +79,12 @@ def as_in(table: OutputTable, last: Manifest) -> Manifest:
     if not table.is_restored:
         return manifest
     recorded = {part.name: part for part in (*reversed(last.retired), *last.parts) if part.name in table.parts}
-    parts = [replace(part, state="done", error="", carry=None, before=None) for part in recorded.values()]
+    parts = [
+        replace(part, state="done", error="", carry=None, before=None, replaced=frozenset())
+        for part in recorded.values()
+    ]
     manifest = replace(manifest, parts=parts, retired=[one for one in last.retired if one.name not in table.parts])
-    return outcome.retiring(manifest, (part for part in last.parts if part.name not in table.parts))
+    return with_recipe_of_parts(outcome.retiring(manifest, (one for one in last.parts if one.name not in table.parts)))
 
 
 def check_unchanged(run: Run, table: OutputTable, manifest: Manifest | None, advice: str) -> None:

@@ -57,14 +57,9 @@ async def stale_parts(run: Run, source: Source, inputs: Inputs, last: Manifest, 
         with suppress(InvalidArgument):  # it is scored again, and its task reports that
             now[part.name] = await source.referenced_versions(part.inputs, piece)
 
-    def may_be_unchanged(part: Part) -> bool:
-        """Its files may only have expired, or an earlier release has not recorded them."""
-        return not part.referenced or references.count_in(now[part.name]) < references.count_in(part.referenced)
-
     await for_each(parts, check, CHECKED_AT_ONCE)
     changed = [part for part in parts if now[part.name] != (part.referenced or references.versions_of({}))]
-    history = {
-        part.name for part in changed if run.spec.keep_history and part.model != model and may_be_unchanged(part)
-    }
-    note = f"--check-paths cannot tell whether files have changed, and keeps the history of {len(history):,} parts"
+    # A part does not record which of its files has changed, and its other rows must stay.
+    history = {part.name for part in changed if run.spec.keep_history and part.model != model}
+    note = f"--check-paths leaves {len(history):,} parts of earlier versions alone, whose files may have changed"
     return {part.name for part in changed} - history, note if history else ""

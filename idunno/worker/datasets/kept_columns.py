@@ -31,7 +31,7 @@ VALUE_BYTES: Final = 1024**3
 """The same for the size of the files of which a kept column is read, to see whether it fits."""
 _STAND_IN: Final = "(no column)"
 _READER: Final = Signature("python", (TensorSpec("t", JSON, (None,), 0, "columns", (_STAND_IN,)),), (), typed=True)
-"""A table is opened for a model. This one takes only a made-up key, which needs no bytes."""
+"""A table is opened for a model. This one takes only a synthetic key, which needs no bytes."""
 
 Schemas = Mapping[Entry, Sequence[bytes]]
 """Of the kept columns of each file."""

@@ -38,7 +38,7 @@ from idunno.models.columns import listed
 from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
 from idunno.worker.datasets.conditions import overwrite_warning
-from idunno.worker.datasets.delta_input import inputs_of, spent_bundles
+from idunno.worker.datasets.delta_input import bundles_of, inputs_of, unreadable
 from idunno.worker.datasets.delta_output import check_unchanged
 from idunno.worker.datasets.earlier import stale_parts
 from idunno.worker.datasets.kept_columns import with_kept_columns
@@ -50,6 +50,8 @@ from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import digest
 
 OPENED_AT_ONCE: Final = 4
+RECEIPT_BYTES: Final = 512
+"""The commit adds less than this to the record of a part."""
 GUESSED_WORKERS: Final = 8
 """So many workers start before a row's cost is known, or one for each table if those are more."""
 
@@ -110,13 +112,16 @@ async def _earlier(run: Run, found: Survey) -> tuple[Earlier, str]:
 
 
 async def _without_spent_bundles(run: Run, found: Survey, earlier: Earlier) -> Inputs:
-    """The inputs, with a compacted file in place of its sources if those cannot serve any more.
-    Replacing their results may in turn break up a compacted file of the output."""
+    """The inputs, with compacted files in place of their sources if all must be scored again, or
+    one that VACUUM has deleted. That may in turn break up a compacted file of the output."""
     inputs, table, last = found.inputs, found.input_table, found.last
     while table is not None and last is not None and table.traced.bundles:
         is_same_recipe = last.is_fixed and (last.model, last.options) == (_model_name(run), _options(run, inputs, last))
-        due = await _to_score(run, inputs, last, earlier) if is_same_recipe or run.spec.keep_history else inputs.files
-        if not (spent := await run.runs.offload(partial(spent_bundles, inputs, due))):
+        if run.spec.all or not (is_same_recipe or run.spec.keep_history):
+            names = [file.name for file in inputs.files]
+        else:
+            names = unreadable(inputs, await _to_score(run, inputs, last, earlier))
+        if not (spent := await run.runs.offload(partial(bundles_of, inputs, names))):
             break
         inputs = await inputs_of(run, table := table.without(spent))
     return inputs
@@ -325,7 +330,8 @@ async def _store(run: Run, inputs: Inputs, plan: RunPlan, replaces: Entry | None
     """Write the manifest into the output, and the plan into SDFS."""
     manifest, offload, files = plan.manifest, run.runs.offload, run.runs.files
     content = await offload(lambda: manifests.encode(manifest))
-    if len(content) > manifests.BYTES_MAX // 2:  # the commit adds to it
+    growing = sum(part.state == "pending" and part.before is None for part in manifest.parts)
+    if len(content) + RECEIPT_BYTES * growing > manifests.BYTES_MAX:
         raise InvalidArgument(
             "the names of the input's files are too many for one manifest: score its folders one by one"
         )

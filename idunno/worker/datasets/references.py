@@ -57,15 +57,8 @@ async def locate(
 
 
 def versions_of(found: Mapping[str, Located | str]) -> str:
-    """The number of files that were found, and a hash of their versions."""
-    versions = {path: one.file.version for path, one in found.items() if isinstance(one, Located)}
-    return f"{len(versions)}-{short_hash(versions)}"
-
-
-def count_in(versions: str) -> int:
-    """The number of files in `versions_of`, which may come from a manifest."""
-    count = versions.partition("-")[0][:12]
-    return int(count) if count.isdecimal() else 0
+    """A hash of the versions of the files that were found."""
+    return short_hash({path: one.file.version for path, one in found.items() if isinstance(one, Located)})
 
 
 async def fetch(store: Store, found: dict[str, Located | str], target: str) -> dict[str, Place | str]:

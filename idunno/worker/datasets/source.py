@@ -302,8 +302,8 @@ class Source(NamedTuple):
     def _check_exists(self, file: StoredFile) -> None:
         if self.delta and file.entry.version == ABSENT:
             raise InvalidArgument(
-                f"the table's log names {file.folder}{file.entry.name}, which does not exist: restore it, or run "
-                "FSCK REPAIR TABLE"
+                f"the table's log names {file.folder}{file.entry.name}, which does not exist: restore it, or copy "
+                "the table again"
             )
 
     async def _fetch_stored(self, file: StoredFile, ranges: Sequence[tuple[int, int, int]], path: str) -> None:

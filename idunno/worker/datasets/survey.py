@@ -17,6 +17,7 @@ from idunno.jobs.datasets.inputs import Inputs, Listing, fixed_kind, select_inpu
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.pieces import WITHOUT_COLUMNS
 from idunno.jobs.datasets.table_history import is_copy_of
+from idunno.jobs.datasets.unfinished import rolled_back
 from idunno.jobs.store import Entry
 from idunno.worker.datasets.delta_input import InputTable, input_table, inputs_of
 from idunno.worker.datasets.delta_output import OutputTable, as_in, output_table
@@ -45,11 +46,11 @@ async def survey(run: Run) -> Survey:
     output = await run.output.files()
     stored = last = await _last_manifest(run, output)
     has_succeeded = SUCCESS in output and last is not None and not last.plan
-    if last is not None:
-        last = await offload(partial(manifests.without_unfinished_copies, last, output))
     written = await output_table(run, last, output) if run.spec.format == "delta" else None
     if last is not None:
-        last = await with_copies_recognised(run, as_in(written, last) if written else last, output)
+        last = await offload(partial(as_in, written, last)) if written else last
+        last = await offload(partial(rolled_back, last, run.spec, output, written.parts if written else None))
+        last = await with_copies_recognised(run, last, output)
     table = None
     if has_log(listing.files):
         table = await input_table(run, listing, last, last.pulled_in if last and not has_succeeded else ())

@@ -92,13 +92,14 @@ class DatasetParts:
             await run.scratch.clear(path)
         notes, machine = Notes(), run.runs.coordinator.machine
         notes.extend(result.notes if machine.roster.machine_version >= NOTES_SINCE else [])
-        receipt = Receipt("", result.done + result.errors, result.errors, notes.counts)
+        errors = (await carry_over(run, split.carry, plan.types, path)).errors if split.carry else result.errors
+        if errors < result.errors:
+            notes.add(f"{result.errors - errors} rows would fail now, and keep their earlier results")
+        receipt = Receipt("", result.done + result.errors, errors, notes.counts)
         if run.can_copy:
             referenced = file.split.piece.referenced if file.split else None
             versions = referenced.versions if referenced else ""
             receipt = replace(receipt, referenced=versions, file_rows=_file_rows(split, result))
-        if split.carry is not None:
-            receipt = replace(receipt, errors=(await carry_over(run, split.carry, plan.types, path)).errors)
         known = run.dataset.notes
         new = {cause: one for cause, one in notes.first.items() if cause not in known and has_room(known.values(), one)}
         return await self._publish(split, receipt, result.timing, new)

@@ -99,9 +99,9 @@ class Nights:
         return self.format == "delta" or isinstance(self.source, Table)
 
     def failing_run(self):
-        """A damaged file fails a night, and costs no result."""
+        """A damaged file costs no result. Nor does --all, if it commits nothing."""
         (damaged := self.source.path(1, "damaged.parquet")).write_text("no table")
-        assert self.start(DAYS).state == "failed"
+        assert self.start(DAYS, all=self.format == "delta" and self.rng.random() < 0.5).state == "failed"
         damaged.unlink()
         found, rows = {(row["of"], row["seen"], row["release"]) for row in self.read()}, self.source.rows()
         assert all(

@@ -85,9 +85,9 @@ def test_first_run_fixes_the_types(lake, suffix):
     for name, cells in {"fraction": [1.5, 2], "missing": [1, None], "text": ["u", "v"], "fits": [7, 8]}.items():
         lake.put(f"{name}.{suffix}", {"x": cells, "z": 0})
     report = lake.run(state="failed")
-    assert [one.file for one in report.failed_files] == [f"{name}.{suffix}" for name in ("fraction", "missing", "text")]
+    assert [one.file for one in report.failed_files] == [f"{name}.{suffix}" for name in ("fraction", "text")]
     assert all("'x'" in one.error for one in report.failed_files)
-    assert list(lake.table().y) == [2, 4, 6, 14, 16]
+    np.testing.assert_array_equal(lake.table().y, [2, 4, 6, 14, 16, 2, np.nan])
     (lake.input / f"text.{suffix}").unlink()
     lake.run(schema={"x": "float64"})
     np.testing.assert_array_equal(lake.table().y, [2, 4, 6, 14, 16, 3, 4, 2, np.nan])

@@ -140,8 +140,13 @@ def test_a_replaced_image_is_scored_again_by_an_option(photos):
     os.utime(picture(photos.folder / "photos/1.png", 9), ns=(10**18,) * 2)
     (photos.folder / "photos/2.png").unlink()
     assert photos.run("grey", column="path").scored == 0
+    photos.run("grey", column="path", retry_errors=True)  # which must not hide the change
     assert [photos.run("grey", column="path", check_paths=True).scored for _ in range(2)] == [1, 0]
     assert list(photos.table().output.fillna(-1)) == [9, 2, -1]
+    photos.deploy("grey")
+    os.utime(picture(photos.folder / "photos/1.png", 8), ns=(2 * 10**18,) * 2)
+    assert photos.run("grey", column="path", check_paths=True, keep_history=True).scored == 0
+    assert "--check-paths" in photos.info.note
     assert "--column" in refusal(photos, "double", check_paths=True, output="other/")
 
 
@@ -253,12 +258,74 @@ def test_a_compacted_output_gets_back_the_parts_that_stay(maintained):
 
 
 def test_a_restore_of_the_output_brings_history_back(maintained):
-    assert night(maintained, all=True) == [3] * 4
+    maintained.run("times", format="delta", all=True)  # also with other options
     DeltaTable(maintained.output).restore(0)
     append(maintained, 20)
     assert night(maintained) == night(maintained) == [2, 2, 2, 2, 3]
     DeltaTable(maintained.output).delete("x = 20")
     assert "--all" not in refusal(maintained, format="delta", **HISTORY)
+
+
+@pytest.mark.parametrize("mistake", [{"all": True}, {"keep_history": False}, {"retry_errors": True}])
+def test_a_run_that_commits_nothing_costs_no_history(lake, mistake):
+    times(lake, 2)
+    lake.put("a.parquet", {"x": [1, 0, 2]})
+    night(lake)
+    times(lake, 3)
+    lake.put("b.parquet", b"damaged")
+    night(lake, state="failed", **mistake)
+    if "retry_errors" in mistake:
+        DeltaTable(lake.output).vacuum(0, dry_run=False, enforce_retention_duration=False, full=True)
+    (lake.input / "b.parquet").unlink()
+    assert night(lake) == [None, 2, 2]
+
+
+def test_an_emptied_file_that_is_restored_has_its_history(lake):
+    times(lake, 2)
+    for x in (1, 2):
+        lake.put(f"{x}.csv", {"x": [x]})
+    lake.run("times", **HISTORY)
+    times(lake, 3)
+    for nothing in (b"", b"x\n"):
+        (lake.input / "1.csv").rename(lake.folder / "backup")
+        lake.put("1.csv", nothing)
+        lake.run("times", state="failed", **HISTORY)
+        (lake.folder / "backup").rename(lake.input / "1.csv")
+        assert (lake.run("times", **HISTORY).scored, factors(lake)) == (0, [2, 2])
+
+
+def test_a_group_with_a_failed_file_keeps_only_that_one_s_rows(lake):
+    times(lake, 2)
+    for x in range(1, 121):
+        lake.put(f"day={1 + x // 120}/{x:03}.csv", b"x\n%d\n" % x)
+    lake.run("times", keep_all=True, delete=False)
+    times(lake, 3)
+    lake.put("day=1/001.csv", b"\0 no table")
+    lake.run("times", keep_all=True, delete=False, state="failed")
+    lake.run("times", keep_all=True, delete=False, where="day=2")
+    assert factors(lake) == [2, *[3] * 119]
+    (lake.input / "day=1/001.csv").unlink()
+    lake.run("times", keep_all=True, delete=False)
+    assert factors(lake) == [2, *[3] * 119]
+
+
+def test_compaction_does_not_turn_the_results_of_expired_images_into_errors(lake):
+    def add_photo(shade):
+        paths = [str(picture(lake.folder / f"photos/{shade}.png", shade)), f"{lake.folder}/late.png"]
+        write_deltalake(lake.input, pa.table({"path": paths}), mode="append")
+        DeltaTable(lake.input).optimize.compact()
+
+    for shade in (1, 2):
+        add_photo(shade)
+        lake.run("grey", column="path")
+    shutil.rmtree(lake.folder / "photos")
+    picture(lake.folder / "late.png", 7)
+    lake.run("grey", column="path", retry_errors=True)
+    assert sorted(lake.table().output) == [1, 2, 7, 7]
+    add_photo(3)
+    vacuum(lake.input)
+    lake.run("grey", column="path", state="failed")
+    assert sorted(lake.table().output) == [1, 2, 7, 7]
 
 
 def test_a_table_that_was_copied_elsewhere_continues(maintained):
@@ -270,8 +337,14 @@ def test_a_table_that_was_copied_elsewhere_continues(maintained):
 
 @pytest.mark.parametrize("format", ["parquet", "delta"])
 def test_a_row_that_moves_into_the_window_has_one_result(lake, format):
-    write_deltalake(lake.input, pa.table({"x": [1, 2, 3, 4], "day": [1, 1, 2, 3]}), partition_by="day")
+    write_deltalake(lake.input, pa.table({"x": [1, 3, 4], "day": [1, 2, 3]}), partition_by="day")
+    append(lake, 2)
     lake.run(keep_all=True, format=format)
+    if format == "delta":  # only the manifest then knows where the row was
+        DeltaTable(lake.input).optimize.compact()
+        lake.run(keep_all=True, format=format)
+        DeltaTable(lake.input).alter.set_table_description("so that the compaction is not the last entry")
+        forget_log(lake.input)
     DeltaTable(lake.input).delete("x = 4")
     DeltaTable(lake.input).update({"day": "2"}, predicate="x = 1")
     lake.run(keep_all=True, format=format, where="day=2")
@@ -287,6 +360,8 @@ def test_the_log_has_statistics_and_regular_checkpoints(lake):
         "at": [datetime(2026, 1, 1, 0, 0, 0, micro, UTC) for micro in (1500, 2500, 2000)],
         "price": [Decimal("1.50"), Decimal("0.25"), None],
         "far": [float("inf"), 1.0, 2.0],
+        "ratio": [float("nan"), 1.0, 2.0],
+        "share": [None, 0.5, 0.25],
         "tags": [[1], [2], []],
     }
     add(lake.input, "0.parquet", columns)
@@ -301,7 +376,7 @@ def test_the_log_has_statistics_and_regular_checkpoints(lake):
         1,
         3,
     )
-    assert "far" not in stats["maxValues"]
+    assert [stats["maxValues"].get(name) for name in ("far", "ratio", "share")] == [None, None, 0.5]
     for condition in ("x = 3", f"text = '{'b' * 100}'", "\"on\" = '2026-01-01'", "price = 0.25", "far > 5"):
         assert len(query(lake.output, f"select * from t where {condition}")) == 1, condition
     for micro in (1500, 2500):

@@ -17,8 +17,8 @@ from idunno.inputs.common.rows import Chunk
 from idunno.models.options import Options
 from idunno.worker.datasets import source as sources
 from tests.support.frames import read_all
+from tests.support.one_file import OneFile
 from tests.support.tables import TEXT
-from tests.unit.jobs.datasets.test_splitting import OneFile
 
 SEEDS = range(100 if os.environ.get("IDUNNO_LONG") else 8)
 PIECES = ["a", "\\", '\\"', '\\"\n', '"', ",", "\n", "\n7,", "\r\n", " "]

@@ -20,7 +20,26 @@ COLUMNS_MAX: Final = 32
 TEXT_CHARACTERS_MAX: Final = 64
 EXACT_DIGITS: Final = 15
 """Readers parse the log's numbers as floats, so longer decimals would be rounded."""
+WITHOUT_NAN: Final = b"idunno.without_nan"
+"""In a part's footer: the float columns that have no NaN, which Parquet's bounds leave out."""
 _LAST_CHARACTER: Final = "\U0010ffff"
+
+
+def columns_with_nan(batch: Any) -> set[str]:
+    import pyarrow.compute as pc
+
+    return {name for name in _floats(batch.schema) if pc.any(pc.is_nan(batch[name])).as_py()}
+
+
+def record_nan(writer: Any, with_nan: set[str]) -> None:
+    """Add WITHOUT_NAN to a ParquetWriter's footer. With pyarrow 16, floats get no bounds."""
+    if hasattr(writer, "add_key_value_metadata"):
+        names = [name for name in _floats(writer.schema) if name not in with_nan]
+        writer.add_key_value_metadata({WITHOUT_NAN: json.dumps(names)})
+
+
+def _floats(schema: Any) -> list[str]:
+    return [field.name for field in list(schema)[:COLUMNS_MAX] if field.type in (pa.float32(), pa.float64())]
 
 
 def footer_of(tail: bytes) -> Footer:
@@ -29,7 +48,7 @@ def footer_of(tail: bytes) -> Footer:
     if size > len(tail):
         return Footer(needed=size)
     metadata = pa.parquet.read_metadata(pa.BufferReader(tail))
-    schema = metadata.schema.to_arrow_schema()
+    schema = metadata.schema.to_arrow_schema().remove_metadata()
     return Footer(schema.serialize().to_pybytes(), json.dumps(_statistics(metadata, schema)))
 
 
@@ -38,12 +57,14 @@ def _statistics(metadata: Any, schema: Any) -> dict[str, Any]:
     found: dict[str, dict[str, object]] = defaultdict(dict)
     groups = [metadata.row_group(at) for at in range(metadata.num_row_groups)]
     leaves = {one.path: at for at, one in enumerate(metadata.schema) if one.path == one.name}
+    without_nan = json.loads((metadata.metadata or {}).get(WITHOUT_NAN, "[]"))
     for field in (field for field in list(schema)[:COLUMNS_MAX] if field.name in leaves):
         chunks = [group.column(leaves[field.name]).statistics for group in groups]
         if not all(one is not None and one.has_null_count for one in chunks):
             continue
         found["nullCount"][field.name] = sum(one.null_count for one in chunks)
-        if bounds := _bounds([one for one in chunks if one.num_values], field.type):
+        may_have_nan = pa.types.is_floating(field.type) and field.name not in without_nan
+        if not may_have_nan and (bounds := _bounds([one for one in chunks if one.num_values], field.type)):
             found["minValues"][field.name], found["maxValues"][field.name] = bounds
     return {"numRecords": metadata.num_rows, **found}
 

@@ -10,11 +10,12 @@ from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets.guard import Guard
 from idunno.jobs.datasets.inputs import Inputs
 from idunno.jobs.datasets.manifest import Manifest, Part
-from idunno.jobs.datasets.pieces import Types
+from idunno.jobs.datasets.pieces import Span, Types
 from idunno.jobs.datasets.planning import Planner
 from idunno.jobs.datasets.reuse import Earlier
 from idunno.jobs.datasets.sizing import RowCost, RunCapacity
 from idunno.jobs.datasets.spec import DatasetSpec, Receipt
+from idunno.jobs.datasets.unfinished import rolled_back
 from idunno.jobs.store import Entry
 
 FILES = [Entry(f"{name}.csv", 9, "1") for name in "abc"]
@@ -26,9 +27,11 @@ OUTPUT = {GROUP.name: Entry(GROUP.name, 9, "1")}
 
 
 def planned(last, files, output=OUTPUT, *, can_copy=True, **options):
-    spec = DatasetSpec(model="m", input="sdfs:in/", output="sdfs:out/", format="csv", keep_history=True, **options)
+    spec = DatasetSpec(
+        model="m", input="sdfs:in/", output="sdfs:out/", format="csv", **{"keep_history": True} | options
+    )
     inputs, earlier = Inputs("sdfs:in/", "csv", files, {"": {}}), Earlier(output, can_copy=can_copy)
-    last = replace(manifests.without_unfinished_copies(last, output), options={"input_format": "csv"})
+    last = replace(rolled_back(last, spec, output), options={"input_format": "csv"})
     plan = Planner(spec, inputs, last, earlier, RunCapacity(1)).plan({})
     Guard(spec, inputs, last, "new").check_losses(plan.manifest, earlier)
     return plan
@@ -56,3 +59,23 @@ def test_a_retry_whose_receipt_was_lost_is_not_taken_for_an_altered_part():
 def test_history_is_not_scored_again_while_old_nodes_cannot_copy_it():
     with pytest.raises(InvalidArgument, match="idunno upgrade"):
         planned(LAST, FILES, can_copy=False, retry_errors=True)
+
+
+def test_the_record_of_a_file_that_fails_every_night_does_not_grow():
+    spans = [Span(at, at + 1) for at in range(3)]
+    parts = [Part(f"a.csv.0000{one.first}.csv", "pending", FILES[:1], "new", "", one, row_errors=2) for one in spans]
+    last, output = replace(LAST, parts=parts), {part.name: Entry(part.name, 9, "1") for part in parts}
+    for _ in range(3):
+        last = ended(planned(last, FILES[:1], output), {})
+    assert [part.row_errors for part in last.parts] == [2, 2, 2]
+
+
+def test_a_file_whose_parts_have_several_models_is_scored_whole():
+    last = replace(LAST, options={"input_format": "csv"})
+    parts = [
+        Part(f"a.csv.0000{at}.csv", "done", FILES[:1], model, last.options_hash, Span(at, at + 1), "1", rows=1)
+        for at, model in enumerate(("new", "old"))
+    ]
+    output = {part.name: Entry(part.name, 9, "1") for part in parts}
+    (split,) = planned(replace(last, parts=parts), FILES[:1], output, keep_history=False).splits
+    assert split.span is None
