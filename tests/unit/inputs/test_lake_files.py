@@ -7,6 +7,7 @@ import csv
 import io
 import json
 import random
+import time
 from datetime import UTC, datetime
 
 import pyarrow as pa
@@ -169,6 +170,14 @@ def test_a_folders_cell_goes_after_a_whole_record(tmp_path, records):
     content = "".join(f"{record}\n" for record in ("x,t", *records)).encode()
     expected = "x,t,k\n" + "".join(f"{record},9\n" for record in records)
     assert merged(tmp_path, {"k=9/a.csv": content}, merge_csv).decode() == expected
+
+
+def test_a_folders_cell_is_added_to_sparks_records_in_linear_time(tmp_path):
+    record = '1,"said \\"yes\\", and left,"'  # without escapes, its last mark would open a cell
+    started_s = time.process_time()
+    content = merged(tmp_path, {"k=9/a.csv": ("x,t\n" + f"{record}\n" * 10_000).encode()}, merge_csv)
+    assert time.process_time() - started_s < 10  # a search to the end for each record takes a minute
+    assert content.decode() == "x,t,k\n" + f"{record},9\n" * 10_000
 
 
 @pytest.mark.parametrize("step", [1, -1])

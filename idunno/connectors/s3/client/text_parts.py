@@ -133,7 +133,8 @@ class _Records:
     def _record(self, first: bytes) -> bytes:
         """Spark writes \\" for a quotation mark, but a Windows path may end in it too."""
         taken = [first]
-        count = self._lines_until(self._plain, taken)
+        # Read as plain, each of Spark's records might keep a cell open up to the part's end.
+        count = 0 if b'\\"' in first else self._lines_until(self._plain, taken)
         if any(b'\\"' in line for line in taken):
             texts = (line.decode(errors="replace") + "\n" for line in self._from(taken))
             verdict = self._escapes.judge(texts, self._width)
