@@ -5,6 +5,7 @@
 #         symbolic link the last member with that name.
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Final, Literal, NamedTuple
@@ -84,17 +85,22 @@ class Links:
         return path, ()
 
     def _why_no_file(self, path: tuple[str, ...]) -> str:
-        if path in self._folders:
+        if self._is_folder(path):
             return "is a folder: its files are rows only under their own names"
         if path in self._last:
             return "is not a regular file"
         return _OUTSIDE if path[0] == _ROOT else self._missing
 
+    def _is_folder(self, path: tuple[str, ...]) -> bool:
+        """Many archives have no entries for folders. What is in one follows it in sorted order."""
+        if not path or (path in self._last and self._entries[self._last[path]].kind == "folder"):
+            return True
+        after = bisect_right(self._sorted_paths, path)
+        return after < len(self._sorted_paths) and self._sorted_paths[after][: len(path)] == path
+
     @cached_property
-    def _folders(self) -> set[tuple[str, ...]]:
-        """Many archives have no entries for them."""
-        listed = {path for path, place in self._last.items() if self._entries[place].kind == "folder"}
-        return listed | {path[:depth] for path in self._last for depth in range(len(path))} | {()}
+    def _sorted_paths(self) -> list[tuple[str, ...]]:
+        return sorted(self._last)
 
 
 def _parts(path: str) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ import shutil
 import stat
 import subprocess
 import tarfile
+import tracemalloc
 import zipfile
 from contextlib import closing
 
@@ -120,6 +121,19 @@ def test_each_link_in_a_zip_has_a_row(tmp_path):
 def test_links_to_a_replaced_member_mean_what_they_would_on_disk(tmp_path):
     members = [("a", b"old"), ("hard", (HARD, "a")), ("soft", (SOFT, "a")), ("a", b"new"), ("a", (HARD, "a"))]
     assert job_rows(tmp_path, tar(members))[2:] == [("hard", b"old"), ("soft", b"new"), ("a", b"new")]
+
+
+def test_a_deep_name_beside_a_broken_link_needs_little_memory(tmp_path):
+    members = [("d/" * 5_000 + "a.png", b"a"), ("gone.png", (SOFT, "c")), ("folder.png", (SOFT, "d/d"))]
+    tracemalloc.start()
+    try:
+        rows = dict(job_rows(tmp_path, tar(members)))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert "is not in the archive" in rows["gone.png"]
+    assert "is a folder" in rows["folder.png"]
+    assert peak < 10 * 1024**2
 
 
 def test_a_link_in_a_later_window_finds_its_target(tmp_path):
