@@ -107,15 +107,18 @@ class NativeEvidence:
         """The column of a part of a table. Known categories keep their codes."""
         own, _ = self.column(rows)
         categories = tuple(dict.fromkeys(fixed.categories) | self._categories) if fixed.categories else own.categories
-        return replace(
-            own, format=fixed.format or own.format, nullable=fixed.nullable or own.nullable, categories=categories
-        )
+        nullable = fixed.nullable or own.nullable
+        return self._exact(replace(own, format=fixed.format or own.format, nullable=nullable, categories=categories))
 
     def column(self, rows: int) -> tuple[Column, str]:
         column = self._column
         if self._dictionaries > 1:
             column = replace(column, categories=self.categories)
-        return replace(column, format=EXACT) if column.nullable and self._largest > 2**53 else column, ""
+        return self._exact(column), ""
+
+    def _exact(self, column: Column) -> Column:
+        """Nullable integers become floats, also in a part without nulls, unless that rounds."""
+        return replace(column, format=EXACT) if column.nullable and self._largest > 2**53 else column
 
 
 def _has_plain_numbers(table: Any, columns: list[Column]) -> bool:

@@ -125,9 +125,8 @@ def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapp
     types = replace(types, frame=tuple(late.get(column.name, column) for column in types.frame))
     reader.schema = tuple(
         evidence[fixed.name].as_part(fixed, rows) if fixed.name in evidence else replace(fixed, nullable=True)
-        for fixed in types.frame
+        for fixed in _with_nulls_of_file(reader, types.frame)
     )
-    reader.schema = _with_nulls_of_file(reader, reader.schema)
     for at, (column, fixed) in enumerate(zip(reader.schema, types.frame, strict=True)):
         is_kept = column.name in kept.names
         if signature.kind in ESTIMATORS and isinstance(reader.piece.partition.get(str(column.name)), str):

@@ -97,6 +97,16 @@ def test_a_first_null_reaches_the_model_as_from_pandas(lake, suffix):
     assert pq.read_table(lake.folder / "doubled").sort_by("y")["y"].to_pylist() == [2, 4, 6, None]
 
 
+@pytest.mark.parametrize("first", [[1, 2], [1, None]])
+def test_long_integers_stay_exact_in_a_split_without_the_null(lake, first):
+    lake.input.mkdir()
+    pq.write_table(pa.table({"x": first}), lake.input / "0.parquet")
+    lake.run("cells")
+    pq.write_table(pa.table({"x": [2**60 + 1, 2**60 + 3, 5, None]}), lake.input / "1.parquet")
+    assert lake.run("cells", batch_size=2).scored == 1
+    assert {f"[{2**60 + 1}]", f"[{2**60 + 3}]"} < set(lake.table()["output"])
+
+
 def required(kind):
     return pa.field("a", kind, nullable=False)
 
