@@ -22,7 +22,7 @@ from idunno.jobs.datasets.pieces import Piece, Span, TextRange
 from idunno.runner.datasets import media
 from idunno.runner.datasets.reading import SplitReader
 from idunno.worker.datasets import source as sources
-from tests.support.one_file import OPTIONS, SIGNATURE, OneFile
+from tests.support.samples.one_file import OPTIONS, SIGNATURE, OneFile
 
 HARD, SOFT = tarfile.LNKTYPE, tarfile.SYMTYPE
 FILES = [(f"{at}.png", b"%d" % at) for at in range(20)]

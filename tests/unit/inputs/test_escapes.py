@@ -17,7 +17,7 @@ from idunno.inputs.common.rows import Chunk
 from idunno.models.options import Options
 from idunno.worker.datasets import source as sources
 from tests.support.frames import read_all
-from tests.support.one_file import OneFile
+from tests.support.samples.one_file import OneFile
 from tests.support.tables import TEXT
 
 SEEDS = range(100 if os.environ.get("IDUNNO_LONG") else 8)

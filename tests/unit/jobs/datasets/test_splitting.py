@@ -17,7 +17,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common import record_file
 from idunno.worker.datasets import source as sources
-from tests.support.one_file import OneFile
+from tests.support.samples.one_file import OneFile
 from tests.support.samples.shards import png, shard
 
 
