@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -18,7 +19,7 @@ from idunno.jobs.datasets.keys import folded
 from idunno.jobs.datasets.manifest import Manifest, Part
 from idunno.jobs.datasets.outcome import obsolete_parts
 from idunno.jobs.datasets.pieces import TABLE_KINDS
-from idunno.jobs.datasets.reuse import Earlier, stem_of
+from idunno.jobs.datasets.reuse import Earlier, covered_inputs, stem_of
 from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.store import Entry
@@ -84,7 +85,8 @@ class Guard:
                 f"the run would lose {rows:,} earlier results, such as those of {examples[cause][:200]}, because "
                 f"{cause}: {self.advice()}"
             )
-        return f"{replaced:,} results of earlier versions go, as their files are changed or gone" if replaced else ""
+        note = f"{replaced:,} results of earlier versions go, as their files are changed, gone or only partly scored"
+        return note if replaced else ""
 
     def _leaving(self, planned: Manifest, earlier: Earlier) -> Iterator[tuple[Part, Entry, int]]:
         """The inputs whose good rows the plan takes out of a part, each with their number."""
@@ -106,7 +108,7 @@ class Guard:
     def _cause(self, part: Part, file: Entry, earlier: Earlier, *, is_new_recipe: bool) -> str:
         """Why the input's results would be lost; "" if they are made again, or may go."""
         if file.name in self._files:
-            must_stay = self._files[file.name] == file and self._is_history(part)
+            must_stay = self._files[file.name] == file and self._is_history(part) and file.name not in self._partial
         else:
             must_stay = not self._spec.delete or not self._selection.reaches(part)
         if must_stay:
@@ -114,6 +116,12 @@ class Guard:
         is_missing = file.name not in self._files and file.name not in self._inputs.empty
         is_wanted = is_missing and self._selection.matches(file.name)
         return self._why_not_gone(part, file.name, is_new_recipe=is_new_recipe) if is_wanted else ""
+
+    @cached_property
+    def _partial(self) -> set[str]:
+        """Files that lack a part since a run has failed. They can only be scored whole."""
+        divided = [part for part in self._last.parts if part.span and part.state != "superseded"]
+        return {part.inputs[0].name for part in divided} - covered_inputs(divided)
 
     def _why_not_gone(self, part: Part, name: str, *, is_new_recipe: bool) -> str:
         """Why the rows of an earlier input may still exist, although the run has no such input."""

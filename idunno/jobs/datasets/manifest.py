@@ -59,6 +59,7 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     carry: Carry | None = None  # until the part that it names is gone
     before: Part | None = None  # while it is pending: the finished part whose rows or name it takes
     replaced: frozenset[str] = frozenset()  # inputs of a group for which another part counts (unfinished.py)
+    has_more: bool = False  # rows of its file follow its span, so that a missing last part shows
 
     @property
     def is_copy(self) -> bool:
@@ -103,6 +104,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     output_bundles: list[Bundle] = []  # of an output that is a Delta table: its compacted parts
     restored_to: int | None = None  # its state after a RESTORE, until the run has committed
     retired: list[Part] = []  # its latest removed parts, which a RESTORE may bring back
+    retired_bundles: list[Bundle] = []  # its latest removed compacted files, for the same reason
     recipes: dict[str, Recipe] = {}  # the latest ones before its own, by `options_hash`, for the same reason
     widenings: Natural = 0  # how often a kept column has got another type, so that earlier parts are converted
     removed: list[str] = []  # parts that were deleted; a frozen worker may yet write them again
@@ -193,7 +195,7 @@ def decode(content: bytes, folder: str) -> Manifest:
 
 def continuing(manifest: Manifest, last: Manifest) -> Manifest:
     """A new run's manifest, with all that the last one says about the output."""
-    names = ("parts", "removed", "notes", "output_bundles", "restored_to", "retired", "widenings")
+    names = ("parts", "removed", "notes", "output_bundles", "restored_to", "retired", "retired_bundles", "widenings")
     recipes = dict(last.recipes)
     if last.is_delta and last.options_hash != manifest.options_hash:
         recipes.pop(last.options_hash, None)

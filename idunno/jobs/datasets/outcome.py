@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
+from idunno.jobs.datasets.delta import Bundle
 from idunno.jobs.datasets.manifest import REMOVED_MAX, Manifest, Part
 from idunno.jobs.datasets.notes import LEFT_OUT, Note, cause_of, with_count
 from idunno.jobs.datasets.selection import Selection
@@ -64,11 +65,13 @@ def failed_files(manifest: Manifest) -> dict[str, str]:
 
 def obsolete_parts(manifest: Manifest, selection: Selection, *, delete: bool) -> list[Part]:
     """`delete`: also those whose inputs are gone. Partitions outside `--where` stay."""
-    copied = {part.carry.part for part in manifest.parts if part.carry}
+    copied = {one.carry.part: one.inputs for one in manifest.parts if one.carry and one.state != "superseded"}
+    copied |= {one.carry.part: one.inputs for one in manifest.parts if one.carry and one.name in copied}
 
     def is_obsolete(part: Part) -> bool:
         if part.state == "superseded" and part.name in copied:
-            return True
+            # Outside `--where`, a table would not get the parts of the inputs that the copy lacks.
+            return not manifest.is_delta or copied[part.name] == part.inputs or selection.reaches(part)
         return (delete if part.is_orphan else part.state == "superseded") and selection.reaches(part)
 
     return list(filter(is_obsolete, manifest.parts))
@@ -89,6 +92,18 @@ def retiring(manifest: Manifest, removed: Iterable[Part]) -> Manifest:
     newest_first = [*finished, *manifest.retired]
     totals = accumulate(len(part.inputs) for part in newest_first)
     return replace(manifest, retired=[part for part, total in zip(newest_first, totals, strict=True) if total <= room])
+
+
+def with_bundles(manifest: Manifest, bundles: list[Bundle]) -> Manifest:
+    """The manifest of a Delta output with these compacted files. It remembers the latest of those
+    that have left, which a RESTORE may bring back after the log has forgotten their sources."""
+    live = {file.id for bundle in bundles for file in bundle.files}
+    known = (*manifest.output_bundles, *manifest.retired_bundles)
+    newest_first = [bundle for bundle in known if live.isdisjoint(file.id for file in bundle.files)]
+    room = max(REMOVED_MAX, len(manifest.parts) + len(manifest.retired))
+    totals = accumulate(len(bundle.sources) for bundle in newest_first)
+    retired = [bundle for bundle, total in zip(newest_first, totals, strict=True) if total <= room]
+    return replace(manifest, output_bundles=bundles, retired_bundles=retired)
 
 
 def _recent(manifest: Manifest) -> list[Part]:

@@ -108,8 +108,10 @@ class Planner:
             if isinstance(layout, str):
                 yield self._maker.pending(part_name(file.name, 0, self._spec.format), [file], error=layout)
                 continue
+            rows = sum(layout.rows)
             for number, span in enumerate(self._sizer.spans(layout, later)):
-                yield self._maker.pending(part_name(file.name, number, self._spec.format), [file], span)
+                part = self._maker.pending(part_name(file.name, number, self._spec.format), [file], span)
+                yield replace(part, has_more=span.last < rows)
         yield from (self._maker.pending(self._maker.group_name(group[0]), group) for group in groups if len(group) > 1)
 
     def _small_tables(self) -> list[Entry]:

@@ -136,9 +136,12 @@ class Reuse:
             failed_part(one, file, EMPTIED) for one in groups for file in one.inputs if file.name in self.emptied
         )
         earlier = {part.name: part for part in (*self._manifest.parts, *failing)}
+        is_unsettled = any(part.state == "superseded" for part in self._manifest.parts)
+        finished = covered_inputs(part for part in earlier.values() if part.state == "done") if is_unsettled else set()
         for part in (part for part in earlier.values() if part.name not in planned):
             is_replaced = part.name in copied or any(file.name in self._files for file in part.inputs)
             is_replaced |= len(part.replaced) == len(part.inputs)
+            is_replaced |= part.state == "superseded" and all(file.name in finished for file in part.inputs)
             if is_replaced or (part.state == "done" and self._is_lost(part)):
                 yield replace(part, state="superseded", is_orphan=False)
             elif len(part.inputs) == 1 and part.inputs[0].name in self.emptied:
@@ -196,7 +199,7 @@ class Reuse:
             return self._kept(part)
         if self._is_current(part) and self._can_copy(part) and part.row_errors < part.rows:
             return self.maker.carrying(part, Carry(part.name, prefers_new=part.name in self._earlier.stale))
-        return self.maker.pending(name, part.inputs, part.span)
+        return replace(self.maker.pending(name, part.inputs, part.span), has_more=part.has_more)
 
     def _tables(self, recorded: Sequence[Part]) -> Iterator[Part]:
         """Another model or other options need other splits."""
@@ -207,9 +210,9 @@ class Reuse:
             if part.inputs == [self._unclaimed.get(part.inputs[0].name)]:
                 by_file[part.inputs[0].name].append(part)
         for parts in by_file.values():
-            parts.sort(key=lambda part: part.span.first if part.span else 0)
+            parts.sort(key=_first_row)
             has_failed = all(part.error and part.state == "pending" for part in parts)
-            if _are_consecutive([part.span for part in parts]) and all(map(self._has_recipe, parts)) and not has_failed:
+            if _have_all_rows(parts) and all(map(self._has_recipe, parts)) and not has_failed:
                 yield from (self._successor(part, self._in_format(part.name)) for part in parts)
 
     def _table_group(self, group: Part) -> Iterator[Part]:
@@ -241,7 +244,9 @@ class Reuse:
         staying, name = self._staying(part), self._in_format(part.name)
         has_results = self._earlier.has_rows(part) or (self._manifest.is_delta and part.rows)  # under an older name
         if self._is_unchanged(part):
-            return self._successor(replace(part, span=None), name)  # it may have been a table or a shard
+            return self._successor(
+                replace(part, span=None, has_more=False), name
+            )  # it may have been a table or a shard
         if staying == part.inputs:
             return self._kept(part)
         if has_results and (emptied := _emptied(part.inputs, present)):
@@ -249,7 +254,8 @@ class Reuse:
         if self._can_copy(part) and any(self._is_irreplaceable(part, file) for file in staying):
             return self._trimmed(part, staying)
         self.dropped |= {file.name for file in part.inputs if file.name not in self._files}
-        return self.maker.pending(name, present)
+        # In a Delta table, the part that has replaced some of its inputs may have the same stem.
+        return self.maker.pending(self.maker.group_name(present[0]) if part.replaced else name, present)
 
     def _trimmed(self, group: Part, staying: Sequence[Entry]) -> Part:
         self.dropped |= {file.name for file in set(group.inputs) - set(staying) if file.name not in self._files}
@@ -279,7 +285,8 @@ class Reuse:
         """Rows that stay without their inputs need the types of all others, and only one part."""
         placed = {part.before.name if part.before else part.name for part in self.parts}
         for part in recorded:
-            if (self._is_narrow(part) or part.replaced) and part.name not in placed and self._outlives(part):
+            is_cut = bool(part.replaced) and (not self._manifest.is_delta or self._selection.reaches(part))
+            if (self._is_narrow(part) or is_cut) and part.name not in placed and self._outlives(part):
                 gone = [file for file in part.inputs if file.name not in self._files and file.name not in part.replaced]
                 if gone and self._can_copy(part):
                     yield self.maker.copy(part, gone)
@@ -301,8 +308,22 @@ def _text(value: Value) -> str | None:
     return value.text if isinstance(value, TypedText) else None if value is None else str(value)
 
 
-def _are_consecutive(spans: Sequence[Span | None]) -> bool:
-    known = [span for span in (Span(0, 0), *spans) if span is not None]
-    if len(known) <= len(spans):
-        return len(spans) == 1
-    return all(one.last == other.first <= other.last for one, other in pairwise(known))
+def covered_inputs(parts: Iterable[Part]) -> set[str]:
+    """The inputs of which these parts have each row once."""
+    by_file: dict[str, list[Part]] = defaultdict(list)
+    for part in sorted(parts, key=_first_row):
+        for name in (file.name for file in part.inputs if file.name not in part.replaced):
+            by_file[name].append(part)
+    return {name for name, own in by_file.items() if _have_all_rows(own)}
+
+
+def _first_row(part: Part) -> int:
+    return part.span.first if part.span else 0
+
+
+def _have_all_rows(parts: Sequence[Part]) -> bool:
+    """Of one file, in the order of their rows."""
+    spans = [Span(0, 0), *(part.span for part in parts if part.span is not None)]
+    if len(spans) <= len(parts):
+        return len(parts) == 1
+    return not parts[-1].has_more and all(one.last == other.first <= other.last for one, other in pairwise(spans))

@@ -40,9 +40,13 @@ def _with_same_rows_restored(parts: Sequence[Part], output: Mapping[str, Entry])
             continue
         if before.name != part.name:
             by_name[part.name] = replace(part, state="superseded", carry=None, before=None, error="")
-        elif part.carry and part.name in output and output[part.name].version != before.version:
-            before = replace(before, version=output[part.name].version, digest="")  # only the receipt was lost
-        by_name[before.name] = replace(before, error=part.error)
+        elif not part.version and part.name in output and output[part.name].version != before.version:
+            # Only the receipt was lost. A part that was scored anew is scored once more.
+            if not part.carry:
+                continue
+            before = replace(before, version=output[part.name].version, digest="")
+        if before.inputs == part.inputs:  # the other files of a group may have rivals
+            by_name[before.name] = replace(before, error=part.error)
     return list(by_name.values())
 
 
@@ -58,20 +62,23 @@ class _Rivals:
         newer: dict[str, list[Part]] = defaultdict(list)
         for part in parts:
             if (old := part if self._is_older(part) else part.before) is not None:
-                for file in old.inputs:
-                    older[file.name].append(old)
+                for name in self._counting(old):
+                    older[name].append(old)
             for file in part.inputs if self._is_newer(part) else ():
                 newer[file.name].append(part)
         self._restored = {name for name in older if self._older_stay(name, older[name], newer[name])}
+        self._finished = {name for name in older if {part.state for part in newer[name]} == {"done"}}
 
     def settled(self, part: Part) -> Part:
         """The part's record, or that of the earlier one whose name it had taken."""
-        restored = {file.name for file in part.inputs} & self._restored
+        restored = self._counting(part) & self._restored
+        if not restored and self._is_older(part):  # it must not come back beside its successors later
+            return replace(part, replaced=part.replaced | (self._counting(part) & self._finished))
         if not restored:
             return replace(part, before=None)
         if self._is_older(part):
             others = {file.name for file in part.inputs} - restored
-            return replace(part, state="done", is_orphan=False, replaced=part.replaced | others)
+            return replace(part, state="done", is_orphan=False, replaced=frozenset(others))
         if part.before is not None:
             return replace(part.before, error=part.error)
         if not self._is_newer(part):
@@ -79,6 +86,11 @@ class _Rivals:
         if part.state == "done" and len(restored) < len(part.inputs):
             return replace(part, replaced=part.replaced | restored)
         return replace(part, state="superseded", carry=None)
+
+    def _counting(self, part: Part) -> set[str]:
+        """Its inputs, except those that later parts have taken over. A Delta table has all rows of
+        its parts, whatever becomes of their successors."""
+        return {file.name for file in part.inputs} - (part.replaced if self._in_table is None else set())
 
     def _is_older(self, part: Part) -> bool:
         """Outside `--where`, a Delta table keeps what it has in any case."""

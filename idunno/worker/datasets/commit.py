@@ -131,4 +131,4 @@ async def _commit_table(
         staying = replace(manifest, parts=[part for part in manifest.parts if part.name not in names])
         bundles, restored_to = await publish(run, table, staying, output), None
     manifest = outcome.retiring(outcome.without(manifest, obsolete), obsolete)
-    return replace(manifest, removed=[], output_bundles=bundles, restored_to=restored_to), deleted
+    return replace(outcome.with_bundles(manifest, bundles), removed=[], restored_to=restored_to), deleted

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -56,7 +56,8 @@ def _traced(
 ) -> tuple[OutputTable, bool]:
     """The table by these entries, and whether older ones would add nothing."""
     known = {part.name for part in (*manifest.parts, *manifest.retired)} if manifest else set()
-    moves, remembered = [move for entry in entries for move in entry.moves], manifest.output_bundles if manifest else []
+    moves = [move for entry in entries for move in entry.moves]
+    remembered = [*manifest.output_bundles, *manifest.retired_bundles] if manifest else []
 
     def is_part(file: LiveFile) -> bool:
         return file.path in known and file.vector is None
@@ -75,7 +76,9 @@ def _traced(
 
 def as_in(table: OutputTable, last: Manifest) -> Manifest:
     """The manifest with the parts that the table has now."""
-    manifest = replace(last, output_bundles=table.bundles, restored_to=table.state if table.is_restored else None)
+    manifest = replace(
+        outcome.with_bundles(last, table.bundles), restored_to=table.state if table.is_restored else None
+    )
     if not table.is_restored:
         return manifest
     recorded = {part.name: part for part in (*reversed(last.retired), *last.parts) if part.name in table.parts}
@@ -113,7 +116,7 @@ async def publish(run: Run, table: OutputTable, manifest: Manifest, output: Mapp
     """Give the table the finished parts, in one commit or none, and return the bundles that stay.
     Raises InvalidArgument, and Conflict if somebody has committed since `output` was listed."""
     folder, offload = run.spec.output, run.runs.offload
-    wanted = await offload(lambda: _wanted(Selection(run.spec, manifest.pulled_in), table, manifest))
+    wanted = await offload(lambda: wanted_parts(Selection(run.spec, manifest.pulled_in), table.parts, manifest))
     bundles = [bundle for bundle in table.bundles if all(part.path in wanted for part in bundle.sources)]
     if table.is_as_left and wanted.keys() == table.parts:
         return bundles
@@ -138,15 +141,16 @@ async def publish(run: Run, table: OutputTable, manifest: Manifest, output: Mapp
     return bundles
 
 
-def _wanted(selection: Selection, table: OutputTable, manifest: Manifest) -> dict[str, Part]:
+def wanted_parts(selection: Selection, in_table: Collection[str], manifest: Manifest) -> dict[str, Part]:
     """Unfinished inputs and those outside `--where` keep what the table has, since their newest
-    parts may be those of a failed run. A copy takes the place of its source in any case."""
+    parts may be those of a failed run. A copy takes the place of a source that leaves."""
     unfinished = {file.name for part in manifest.parts if part.state == "pending" for file in part.inputs}
+    staying = {(file.name, part.span) for part in manifest.parts if part.name in in_table for file in part.inputs}
 
     def is_wanted(part: Part) -> bool:
         is_left_alone = not selection.reaches(part) or any(file.name in unfinished for file in part.inputs)
-        if is_left_alone and part.carry is None:
-            return part.name in table.parts
+        if is_left_alone and (part.carry is None or (part.inputs[0].name, part.span) in staying):
+            return part.name in in_table
         return part.state == "done"
 
     return {part.name: part for part in manifest.parts if is_wanted(part)}

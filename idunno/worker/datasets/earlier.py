@@ -25,7 +25,8 @@ _SIZE_AND_TIME: Final = re.compile(r"([0-9]+)-[0-9]{17,}")
 
 async def with_copies_recognised(run: Run, last: Manifest, output: Mapping[str, Entry]) -> Manifest:
     """The manifest with the versions that a copy or a restore has given to unchanged parts."""
-    there = [part for part in last.parts if part.state == "done" and part.name in output]
+    written = {one.name: one for part in last.parts if (one := part.before if part.state == "pending" else part)}
+    there = [part for part in written.values() if part.version and part.name in output]
     other = [part for part in there if output[part.name].version not in (part.version, SPECIAL)]
     if not other:
         return last
@@ -37,8 +38,13 @@ async def with_copies_recognised(run: Run, last: Manifest, output: Mapping[str, 
     unprovable = [part for part in other if not part.digest]
     if last.is_delta or len(unprovable) == sum(not part.digest for part in there):
         same |= {part.name for part in unprovable if _has_size(part, output[part.name], unless_known=last.is_delta)}
-    parts = [replace(part, version=output[part.name].version) if part.name in same else part for part in last.parts]
-    return replace(last, parts=parts)
+
+    def recognised(part: Part) -> Part:
+        if part.state == "pending":
+            return replace(part, before=recognised(part.before)) if part.before else part
+        return replace(part, version=output[part.name].version) if part.name in same else part
+
+    return replace(last, parts=[recognised(part) for part in last.parts])
 
 
 def _has_size(part: Part, file: Entry, *, unless_known: bool) -> bool:

@@ -49,8 +49,8 @@ async def survey(run: Run) -> Survey:
     written = await output_table(run, last, output) if run.spec.format == "delta" else None
     if last is not None:
         last = await offload(partial(as_in, written, last)) if written else last
-        last = await offload(partial(rolled_back, last, run.spec, output, written.parts if written else None))
         last = await with_copies_recognised(run, last, output)
+        last = await offload(partial(rolled_back, last, run.spec, output, written.parts if written else None))
     table = None
     if has_log(listing.files):
         table = await input_table(run, listing, last, last.pulled_in if last and not has_succeeded else ())

@@ -257,6 +257,32 @@ def test_a_compacted_output_gets_back_the_parts_that_stay(maintained):
     assert night(maintained) == [2, 3, 2]
 
 
+def test_a_restore_brings_back_a_compacted_file_whose_sources_the_log_has_forgotten(maintained):
+    DeltaTable(maintained.output).optimize.compact()
+    append(maintained, 20)
+    night(maintained)
+    forget_log(maintained.output)
+    version = DeltaTable(maintained.output).version()
+    night(maintained, all=True)
+    DeltaTable(maintained.output).restore(version)
+    assert night(maintained) == night(maintained) == [2, 2, 2, 2, 3]
+
+
+def test_a_copy_of_an_output_whose_last_run_has_failed_keeps_its_history(lake):
+    times(lake, 2)
+    lake.put("a.csv", {"x": [1]})
+    lake.run("times", **HISTORY)
+    times(lake, 3)
+    good = (lake.input / "a.csv").rename(lake.folder / "a.csv")
+    lake.put("a.csv", b"")
+    lake.put("b.csv", {"x": [2]})
+    lake.run("times", state="failed", **HISTORY)
+    good.replace(lake.input / "a.csv")
+    copy_back(lake.output)
+    lake.run("times", **HISTORY)
+    assert factors(lake) == [2, 3]
+
+
 def test_a_restore_of_the_output_brings_history_back(maintained):
     maintained.run("times", format="delta", all=True)  # also with other options
     DeltaTable(maintained.output).restore(0)
