@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence, Set
-from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, cast, get_args
 
@@ -29,7 +28,8 @@ _METADATA: Final = re.compile(r"(.*/)?metadata\.(parquet|csv|jsonl)")
 """The table that describes a folder of images or recordings, in Hugging Face's layout."""
 _PACKED: Final = (".parquet", ".arrow", ".tar", ".tar.gz", ".tgz", ".zip")
 _STRAY: Final = re.compile(
-    r"LICENSE|README|NOTICE|Makefile|[A-Z0-9]*SUMS|.*\.(sh|bat|ps1|sha1|sha512|sfv|part|partial|tmp|crdownload|aria2)"
+    r"LICENSE|COPYING|README|NOTICE|AUTHORS|CHANGELOG|VERSION|Makefile|[A-Z0-9]*SUMS"
+    r"|.*\.(sh|bat|ps1|sha1|sha512|sfv|part|partial|tmp|crdownload|aria2)"
 )
 """Licences, checksums, scripts and unfinished downloads, which do not show an input's kind."""
 
@@ -121,9 +121,12 @@ def select_inputs(
     own = [one for one in files if fixed is None or fixed.fits(one.name, signature, has_media_column=has_media_column)]
     if fixed is not None and 0 < len(own) < len(files):
         # If the model no longer takes that kind, or no such file is left, all files are considered.
-        with suppress(InvalidArgument):
+        try:
             if (inputs := guess(own)).kind == fixed.kind:
                 return _with_skipped(inputs, sorted({file.name for file in files} - {file.name for file in own}))
+        except InvalidArgument:
+            if fixed.kind in TABLE_KINDS and any(file.name in fixed.names for file in own):
+                raise  # among all files, a skipped one would get the blame
     return guess(files)
 
 

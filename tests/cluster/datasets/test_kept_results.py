@@ -80,6 +80,17 @@ def test_a_table_of_another_format_is_skipped_with_a_warning_until_all_are_conve
     assert (lake.run().notes, list(lake.table().y)) == ([], [4])
 
 
+def test_an_error_does_not_blame_a_file_that_is_skipped(lake):
+    lake.put("day=1/a.csv", {"x": [1]})
+    lake.run()
+    lake.put("CHANGELOG", b"text")
+    lake.put("chart.png", b"text")
+    assert lake.run().scored == 0
+    lake.put("000000_0", b"x\n2\n")
+    lake.run(state="failed")
+    assert ("000000_0" in lake.info.reason, "chart.png" in lake.info.reason) == (True, False)
+
+
 def test_an_index_does_not_displace_the_metadata_of_images(lake):
     picture(lake.input / "a.png", 7)
     lake.put("metadata.csv", {"file_name": ["a.png"]})
