@@ -243,10 +243,8 @@ class Reuse:
     def _group(self, part: Part, present: list[Entry]) -> Part:
         staying, name = self._staying(part), self._in_format(part.name)
         has_results = self._earlier.has_rows(part) or (self._manifest.is_delta and part.rows)  # under an older name
-        if self._is_unchanged(part):
-            return self._successor(
-                replace(part, span=None, has_more=False), name
-            )  # it may have been a table or a shard
+        if self._is_unchanged(part):  # it may have been a table or a shard, with a span
+            return self._successor(replace(part, span=None, has_more=False), name)
         if staying == part.inputs:
             return self._kept(part)
         if has_results and (emptied := _emptied(part.inputs, present)):

@@ -41,7 +41,7 @@ def _with_same_rows_restored(parts: Sequence[Part], output: Mapping[str, Entry])
         if before.name != part.name:
             by_name[part.name] = replace(part, state="superseded", carry=None, before=None, error="")
         elif not part.version and part.name in output and output[part.name].version != before.version:
-            # Only the receipt was lost. A part that was scored anew is scored once more.
+            # Only the receipt was lost. Unless it was a copy, the part is scored once more.
             if not part.carry:
                 continue
             before = replace(before, version=output[part.name].version, digest="")

@@ -11,7 +11,17 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.jobs.datasets import delta, lineage, outcome
-from idunno.jobs.datasets.delta import LAST_CHECKPOINT, LOG, Bundle, Change, Commit, Described, LiveFile, TablePart
+from idunno.jobs.datasets.delta import (
+    LAST_CHECKPOINT,
+    LOG,
+    RUN_TAG,
+    Bundle,
+    Change,
+    Commit,
+    Described,
+    LiveFile,
+    TablePart,
+)
 from idunno.jobs.datasets.log_entries import LogEntry
 from idunno.jobs.datasets.manifest import Manifest, Part, with_recipe_of_parts
 from idunno.jobs.datasets.selection import Selection
@@ -35,6 +45,7 @@ class OutputTable(NamedTuple):
     state: int
     is_as_left: bool  # by idunno's last commit
     is_restored: bool  # another program has put it back to such a state
+    has_foreign_rows: bool  # another program has lately written rows, and not only deleted some
 
 
 async def output_table(run: Run, manifest: Manifest | None, output: Mapping[str, Entry]) -> OutputTable:
@@ -70,15 +81,19 @@ def _traced(
     last_change = next((one.operation for one in entries if any(move.changes_data for move in one.moves)), None)
     is_restored = not is_as_left and not unknown and last_change == "RESTORE"
     is_traced = last_change is not None and not lineage.origins(unknown, moves, is_part).untraced
-    table = OutputTable(version, log, described, bundles, parts, state, is_as_left, is_restored)
+    table = OutputTable(version, log, described, bundles, parts, state, is_as_left, is_restored, _adds_rows(entries))
     return table, is_as_left or is_restored or is_traced
+
+
+def _adds_rows(entries: Sequence[LogEntry]) -> bool:
+    writes = (move for entry in entries if entry.operation not in ("DELETE", "RESTORE") for move in entry.moves)
+    return any(not RUN_TAG.search(file.path) for move in writes if move.changes_data for file in move.added)
 
 
 def as_in(table: OutputTable, last: Manifest) -> Manifest:
     """The manifest with the parts that the table has now."""
-    manifest = replace(
-        outcome.with_bundles(last, table.bundles), restored_to=table.state if table.is_restored else None
-    )
+    restored_to = table.state if table.is_restored else None
+    manifest = replace(outcome.with_bundles(last, table.bundles), restored_to=restored_to)
     if not table.is_restored:
         return manifest
     recorded = {part.name: part for part in (*reversed(last.retired), *last.parts) if part.name in table.parts}

@@ -71,11 +71,11 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     earlier, unchecked = await _earlier(run, found)
     inputs = await _without_spent_bundles(run, found, earlier)
     guard = await offload(lambda: Guard(spec, inputs, last, _model_name(run))) if last else None
-    if found.output_table is not None:
-        advice = (
-            f"RESTORE the version that the last run has left, or {await offload(guard.advice)}" if guard else ELSEWHERE
-        )
-        check_unchanged(run, found.output_table, last, advice)
+    if (table := found.output_table) is not None:
+        advice = ELSEWHERE  # undoing the change would lose the rows that it has added
+        if guard and not (table.is_as_left or table.has_foreign_rows):
+            advice = f"RESTORE the version that the last run has left, or {await offload(guard.advice)}"
+        check_unchanged(run, table, last, advice)
     source = run.source(inputs.folder, inputs.kind, inputs.delta)
     draft = await _draft(run, source, inputs, last, earlier, run_sample)
     untouched = await offload(lambda: guard.check_fit(draft.manifest)) if guard else ""

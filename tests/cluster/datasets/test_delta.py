@@ -207,6 +207,8 @@ def test_commits_of_other_programs_are_never_undone_unasked(lake):
         assert scores(lake) == [2, 4, 6]
     DeltaTable(lake.output).vacuum(0, dry_run=False, enforce_retention_duration=False, full=True)
     assert lake.run(format="delta").scored == 0
+    write_deltalake(lake.output, query(lake.output)[:1], mode="append")
+    assert not any(advice in refusal(lake, format="delta") for advice in ("--all", "RESTORE"))
     DeltaTable(lake.output).alter.add_constraint({"small": "y < 9"})
     assert "small" in refusal(lake, format="delta", all=True)
 
