@@ -40,10 +40,12 @@ from idunno.coordinator.state_machine.schema import dataset_commands as commands
 from idunno.coordinator.state_machine.schema.records import Receipt
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
+from idunno.jobs.datasets.guard import Guard
 from idunno.jobs.datasets.inputs import Listing, select_inputs
 from idunno.jobs.datasets.pieces import Types
 from idunno.jobs.datasets.planning import Planner
 from idunno.jobs.datasets.reuse import Earlier
+from idunno.jobs.datasets.selection import Selection
 from idunno.jobs.datasets.sizing import RowCost, RunCapacity
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.datasets.stored_plan import pages_of
@@ -225,16 +227,20 @@ def measured(what, work):
     return future.result()
 
 
+SPEC = DatasetSpec(model="model", input="s3://lake/in/", output="s3://lake/out/")
+
+
 def planned(splits, content=b"", output=None):
     """The manifest of a run, after the one whose manifest is `content`."""
-    spec = DatasetSpec(model="model", input="s3://lake/in/", output="s3://lake/out/")
     files = [Entry(f"day={at // 100}/part-{at:06d}.snappy.parquet", 10**6, f"{at:032x}") for at in range(splits)]
-    inputs = measured("select inputs", lambda: select_inputs(Listing(spec.input, files), None))
+    inputs = measured("select inputs", lambda: select_inputs(Listing(SPEC.input, files), None, Selection(SPEC)))
     cost = RowCost(0.0002, 100, 100, 20)
-    last = manifests.Manifest(job="j", input=spec.input, plan="p", model="m" * 66, options={}, types=Types(), cost=cost)
+    last = manifests.Manifest(job="j", input=SPEC.input, plan="p", model="m" * 66, options={}, types=Types(), cost=cost)
     if content:
-        last = measured("decode manifest", lambda: manifests.decode(content, spec.output))
-    plan = measured("Planner", lambda: Planner(spec, inputs, last, Earlier(output or {}), RunCapacity(100)).plan({}))
+        last = measured("decode manifest", lambda: manifests.decode(content, SPEC.output))
+    plan = measured("Planner", lambda: Planner(SPEC, inputs, last, Earlier(output or {}), RunCapacity(100)).plan({}))
+    guard = measured("Guard", lambda: Guard(SPEC, inputs, last, last.model))
+    measured("judge the plan", lambda: guard.check_losses(plan.manifest, Earlier(output or {})))
     assert len(plan.splits) == (0 if content else splits)
     measured("store splits", lambda: pages_of(plan.splits))
     content = measured("encode manifest", lambda: manifests.encode(plan.manifest))
@@ -250,7 +256,7 @@ def committed(stored):
         done = outcome.verified(manifests.with_outcomes(manifest, receipts), output)
         assert not outcome.failed_files(done)
         manifests.check_owns(done, "s3://lake/out/", output.values())
-        return outcome.without(done, outcome.obsolete_parts(done, delete=True))
+        return outcome.without(done, outcome.obsolete_parts(done, Selection(SPEC), delete=True))
 
     done = measured("judge the receipts", judge)
     return measured("encode manifest", lambda: manifests.encode(done)), output

@@ -43,6 +43,7 @@ class PartMaker:
     def __init__(self, spec: DatasetSpec, inputs: Inputs, manifest: Manifest, earlier: Earlier) -> None:
         self._spec, self._inputs, self._manifest = spec, inputs, manifest
         self._keys = inputs.keys if manifest.is_delta else {}
+        self._recipe = manifest.model, manifest.options_hash
         self._taken = {stem_of(name) for name in (*manifest.removed, *(part.name for part in manifest.parts))}
         self.had_rows: dict[str, int] = {}
         """By the name of each table with results, or of the first file of a group of others."""
@@ -61,7 +62,7 @@ class PartMaker:
         manifest, first, partition = self._manifest, inputs[0].name, None
         if manifest.is_delta:
             partition = {key: _text(self._inputs.partitions[folder_of(first)][key]) for key in self._keys}
-        part = Part(self._tagged(name), "pending", inputs, manifest.model, manifest.options_hash, span, error=error)
+        part = Part(self._tagged(name), "pending", inputs, *self._recipe, span, error=error)
         rows, errors = self.had_rows.get(first, 0), self._had_errors[first]
         part = replace(part, rows=rows, row_errors=errors, partition=partition, widenings=manifest.widenings)
         return replace(part, before=self._finished.get(part.name))
