@@ -26,8 +26,9 @@ from idunno.jobs.store import Entry
 
 ELSEWHERE: Final = "choose another output"
 """The advice that never loses a result."""
-_DERIVED: Final = ("input_format", "hive_keys", "delta_columns")
-"""The options that a run finds by itself, so the user has not asked for their change."""
+_DERIVED: Final = {"input_format": "the kind of input", "hive_keys": "partition keys", "delta_columns": "columns"}
+"""The options that a run finds by itself, so the user has not asked for their change. Each has its
+name in messages."""
 
 
 class Guard:
@@ -55,7 +56,8 @@ class Guard:
         if outside or (self._done and self._spec.keep_history and not self._spec.all):
             results = f"the {sum(part.rows for part in self._done):,} earlier results"
             if changed := changed_options(last.options, manifest.options):
-                raise InvalidArgument(f"{results} were made with other options ({', '.join(changed)}): {self.advice()}")
+                names = ", ".join(_DERIVED.get(name, name) for name in changed)
+                raise InvalidArgument(f"{results} were made with other options ({names}): {self.advice()}")
             if msgspec.json.encode(last.types.outputs) != msgspec.json.encode(manifest.types.outputs):
                 raise InvalidArgument(
                     f"{results} have other output columns or types than the model gives: {self.advice()}"

@@ -83,7 +83,8 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     replaced = await offload(lambda: guard.check_losses(plan.manifest, earlier)) if guard else ""
     warnings = await _warnings(run, inputs)
     plan = plan._replace(report=replace(plan.report, notes=warnings))
-    notes = (inputs.note, replaced, _pulled_in_note(plan.manifest), untouched, unchecked, draft.note, grown)
+    # The ledger cuts a long note, so what concerns earlier results comes first.
+    notes = (replaced, _pulled_in_note(plan.manifest), unchecked, inputs.note, grown, untouched, draft.note)
     note = join_notes(*(warning.text for warning in warnings), *notes)
     done = PlanDataset(run.record.job, run.node, "", note=note, report=msgspec.json.encode(plan.report))
     if spec.dry_run:
