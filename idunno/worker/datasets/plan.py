@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
-import math
 import zlib
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,51 +15,38 @@ from idunno.base.tasks import for_each
 from idunno.base.text import NOTE_CHARACTERS_MAX, join_notes, one_line
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
 from idunno.coordinator.state_machine.schema.names import manifest_file, splits_file
-from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord, NodeRecord
+from idunno.coordinator.state_machine.schema.records import Attempt
 from idunno.coordinator.state_machine.state.attempts import are_used_up
-from idunno.ipc.control import Sample, Sampled
 from idunno.jobs.datasets import manifest as manifests
 from idunno.jobs.datasets import outcome
-from idunno.jobs.datasets.delta import ColumnHistory
-from idunno.jobs.datasets.guard import ELSEWHERE, Guard, changed_options
+from idunno.jobs.datasets.guard import ELSEWHERE, Guard
 from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
 from idunno.jobs.datasets.notes import cause_of
-from idunno.jobs.datasets.pieces import GROUPED, Layout
-from idunno.jobs.datasets.planning import CHECKED_ROWS, Planner, RunPlan, reuse_of
+from idunno.jobs.datasets.pieces import Layout
+from idunno.jobs.datasets.planning import Planner, RunPlan
 from idunno.jobs.datasets.reuse import Earlier
-from idunno.jobs.datasets.sizing import SPLITS_PER_SLOT, RowCost, RunCapacity
 from idunno.jobs.datasets.spec import DatasetNote
 from idunno.jobs.datasets.stored_plan import StoredPlan, pages_of
 from idunno.jobs.store import Entry
 from idunno.models.columns import listed
-from idunno.scheduler.core.dispatch.task_size import shortest_task_us
 from idunno.worker.datasets.commit import check_gone
 from idunno.worker.datasets.conditions import overwrite_warning
 from idunno.worker.datasets.delta_input import bundles_of, inputs_of, unreadable
 from idunno.worker.datasets.delta_output import check_unchanged
+from idunno.worker.datasets.draft import Draft, draft_of, failed_inputs, options_of_run, to_score
 from idunno.worker.datasets.earlier import stale_parts
 from idunno.worker.datasets.kept_columns import with_kept_columns
-from idunno.worker.datasets.run import Run, WarmUp
-from idunno.worker.datasets.sample import RunSample, sample
-from idunno.worker.datasets.source import SMALL_BYTES, Source
+from idunno.worker.datasets.run import Run
+from idunno.worker.datasets.sample import RunSample
+from idunno.worker.datasets.source import Source
 from idunno.worker.datasets.survey import Survey, survey
+from idunno.worker.datasets.workers import capacity_of, model_name, warm_up
 from idunno.worker.storage import stored_files
-from idunno.worker.storage.signatures import digest
 
 OPENED_AT_ONCE: Final = 4
 RECEIPT_BYTES: Final = 512
 """The commit adds less than this to the record of a part."""
-GUESSED_WORKERS: Final = 8
-"""So many workers start before a row's cost is known, or one for each table if those are more."""
-
-
-class _Draft(NamedTuple):
-    """A run's manifest, still with the parts of the last run."""
-
-    manifest: Manifest
-    note: str  # of the sample
-    is_new: bool  # no earlier part stays, so kept columns are free to change
 
 
 async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
@@ -70,14 +55,14 @@ async def plan_run(run: Run, run_sample: RunSample) -> PlanDataset:
     last, output = found.last, found.output
     earlier, unchecked = await _earlier(run, found)
     inputs = await _without_spent_bundles(run, found, earlier)
-    guard = await offload(lambda: Guard(spec, inputs, last, _model_name(run))) if last else None
+    guard = await offload(lambda: Guard(spec, inputs, last, model_name(run))) if last else None
     if (table := found.output_table) is not None:
         advice = ELSEWHERE  # undoing the change would lose the rows that it has added
         if guard and not (table.is_as_left or table.has_foreign_rows):
             advice = f"RESTORE the version that the last run has left, or {await offload(guard.advice)}"
         check_unchanged(run, table, last, advice)
     source = run.source(inputs.folder, inputs.kind, inputs.delta)
-    draft = await _draft(run, source, inputs, last, earlier, run_sample)
+    draft = await draft_of(run, source, inputs, last, earlier, run_sample)
     untouched = await offload(lambda: guard.check_fit(draft.manifest)) if guard else ""
     plan, planner, grown = await _plan(run, source, inputs, draft, earlier)
     replaced = await offload(lambda: guard.check_losses(plan.manifest, earlier)) if guard else ""
@@ -111,7 +96,7 @@ async def _earlier(run: Run, found: Survey) -> tuple[Earlier, str]:
     if last is None or not run.spec.check_paths or run.spec.all:
         return earlier, ""
     source = run.source(inputs.folder, inputs.kind, inputs.delta)
-    stale, note = await stale_parts(run, source, inputs, last, _model_name(run))
+    stale, note = await stale_parts(run, source, inputs, last, model_name(run))
     return earlier._replace(stale=stale), note
 
 
@@ -120,11 +105,12 @@ async def _without_spent_bundles(run: Run, found: Survey, earlier: Earlier) -> I
     one that VACUUM has deleted. That may in turn break up a compacted file of the output."""
     inputs, table, last = found.inputs, found.input_table, found.last
     while table is not None and last is not None and table.traced.bundles:
-        is_same_recipe = last.is_fixed and (last.model, last.options) == (_model_name(run), _options(run, inputs, last))
+        options = options_of_run(run, inputs, last)
+        is_same_recipe = last.is_fixed and last.model == model_name(run) and last.options == options
         if run.spec.all or not (is_same_recipe or run.spec.keep_history):
             names = [file.name for file in inputs.files]
         else:
-            names = unreadable(inputs, await _to_score(run, inputs, last, earlier))
+            names = unreadable(inputs, await to_score(run, inputs, last, earlier))
         if not (spent := await run.runs.offload(partial(bundles_of, inputs, names))):
             break
         inputs = await inputs_of(run, table := table.without(spent))
@@ -132,18 +118,18 @@ async def _without_spent_bundles(run: Run, found: Survey, earlier: Earlier) -> I
 
 
 async def _plan(
-    run: Run, source: Source, inputs: Inputs, draft: _Draft, earlier: Earlier
+    run: Run, source: Source, inputs: Inputs, draft: Draft, earlier: Earlier
 ) -> tuple[RunPlan, Planner, str]:
     """The plan, its planner, and a note on the kept columns."""
-    spec, offload, capacity, manifest = run.spec, run.runs.offload, _capacity(run), draft.manifest
+    spec, offload, capacity, manifest = run.spec, run.runs.offload, capacity_of(run), draft.manifest
     planner = await offload(lambda: Planner(spec, inputs, manifest, earlier, capacity))
-    _warm_up(run, inputs, planner.expected_splits)
+    warm_up(run, inputs, planner.expected_splits)
     layouts = await _layouts(run, source, inputs, planner.to_divide)
     plan = await offload(partial(planner.plan, layouts))
     if not run.is_upgraded:
         return plan, planner, ""
     plan, note = await with_kept_columns(
-        plan, spec, source, inputs, layouts, _failed(manifest), is_new=draft.is_new, can_widen=run.can_copy
+        plan, spec, source, inputs, layouts, failed_inputs(manifest), is_new=draft.is_new, can_widen=run.can_copy
     )
     if plan.manifest.widenings != manifest.widenings:  # the earlier parts need the new types too
         manifest = replace(manifest, types=plan.manifest.types, widenings=plan.manifest.widenings)
@@ -171,140 +157,6 @@ def _pulled_in_note(manifest: Manifest) -> str:
 def _knows_more(manifest: Manifest, last: Manifest | None) -> bool:
     """Whether the manifest must be written for what the input's log will not tell for ever."""
     return last is None or (manifest.input, manifest.input_bundles) != (last.input, last.input_bundles)
-
-
-def _delta_columns(inputs: Inputs, last: Manifest | None) -> ColumnHistory | None:
-    if inputs.delta is None:
-        return None
-    return ((last.delta_columns if last else None) or ColumnHistory()).after(inputs.delta.columns)
-
-
-def _options(run: Run, inputs: Inputs, last: Manifest | None) -> dict[str, Any]:
-    options = manifests.options_of_parts(run.spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
-    columns = _delta_columns(inputs, last)
-    return options if columns is None else options | {"delta_columns": columns.epoch}
-
-
-async def _draft(
-    run: Run, source: Source, inputs: Inputs, last: Manifest | None, earlier: Earlier, run_sample: RunSample
-) -> _Draft:
-    """Take the types from the last run if they still hold, or else from a sample."""
-    spec, model, options, table = run.spec, _model_name(run), _options(run, inputs, last), inputs.delta
-    due = await _without_history(run, inputs, last, earlier)
-    if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
-        types, cost, note = last.types, last.cost, ""
-        is_fixed = True
-        if types.has_header is None and inputs.kind == "csv" and inputs.files:
-            sampled, _ = await _sample(run, source, inputs, last, run_sample)
-            types = replace(types, has_header=sampled.types.has_header)
-    elif last is not None and not due.files:  # nothing is new, or a Delta table has lost all its rows
-        types, cost, note = last.types, last.cost, ""
-        is_fixed = False
-    else:
-        sampled, cost = await _sample(run, source, due, last, run_sample)
-        types, note = sampled.types, sampled.note
-        is_fixed = False
-    first_kept, is_new = types.kept, True
-    parts_stay = is_fixed or (
-        manifests.has_parts(earlier.output) and not spec.all and (spec.keep_history or spec.where)
-    )
-    if last is not None and parts_stay and not changed_options(last.options, options):
-        types, first_kept, is_new = types.after(last.types), last.first_kept or last.types.kept, False
-    manifest = Manifest(
-        input=spec.input.removesuffix("/"),
-        job=run.record.job,
-        plan=run.runs.rng.randbytes(8).hex(),
-        model=model,
-        options=options,
-        types=types,
-        is_fixed=is_fixed,
-        first_kept=first_kept if run.is_upgraded else None,
-        cost=cost,
-        delta_columns=_delta_columns(inputs, last),
-        delta_table=table.table if table else "",
-        input_bundles=list(table.bundles) if table else [],
-        pulled_in=list(table.pulled_in) if table else [],
-    )
-    return _Draft(manifests.continuing(manifest, last) if last else manifest, note, is_new)
-
-
-def _record_of(run: Run, model: str, version: int) -> ModelRecord:
-    if (record := run.runs.coordinator.machine.registry.version(model, version)) is None:
-        raise InvalidArgument(f"model {model} is no longer deployed")
-    return record
-
-
-def _model_name(run: Run) -> str:
-    """The manifest's name for all that decides the outputs."""
-    if (pipeline := run.lease.pipeline) is None:
-        record = _record_of(run, run.lease.model, run.lease.model_version)
-        return f"{digest(record.files)}@{record.version}"
-    files = [digest(_record_of(run, *key).files) for key in pipeline.versions]
-    return hashlib.sha256(msgspec.json.encode((pipeline.stages, pipeline.steps, files))).hexdigest()[:32]
-
-
-def _workers(run: Run) -> list[NodeRecord]:
-    """The nodes that can get the run's splits."""
-    record = _record_of(run, run.lease.model, run.lease.model_version)
-    nodes = (run.runs.coordinator.machine.roster.find(worker.node) for worker in record.workers)
-    return [node for node in nodes if node is not None]
-
-
-def _capacity(run: Run) -> RunCapacity:
-    machine = run.runs.coordinator.machine
-    all_slots = [node.slots for node in machine.roster.nodes() if node.presence == "present"]
-    return RunCapacity(
-        slots=sum(node.slots for node in _workers(run)) or 1,
-        shortest_s=shortest_task_us(len(all_slots), sum(all_slots)) / 1e6,
-        is_shared=any(job.job != run.record.job for job in machine.ledger.unfinished()),
-    )
-
-
-def _warm_up(run: Run, inputs: Inputs, splits: int) -> None:
-    """Let the workers for so many splits start their processes, this one first."""
-    nodes = sorted((worker.node for worker in _workers(run)), key=lambda node: (node != run.node, node))[:splits]
-    if nodes and not run.spec.dry_run:
-        reads_footers = inputs.kind in ("", "parquet") and any(file.size > SMALL_BYTES for file in inputs.files)
-        reads_footers |= run.has_media_column
-        run.runs.warm_up(nodes, WarmUp(run.record.job, splits // len(nodes), reads_footers))
-
-
-async def _without_history(run: Run, inputs: Inputs, last: Manifest | None, earlier: Earlier) -> Inputs:
-    """The inputs to sample. A new version need not be able to read what `--keep-history` leaves."""
-    if last is None or not run.spec.keep_history:
-        return inputs
-    due = await _to_score(run, inputs, last, earlier)
-    return inputs._replace(files=[file for file in due if folder_of(file.name) not in inputs.misfits])
-
-
-async def _to_score(run: Run, inputs: Inputs, last: Manifest, earlier: Earlier) -> list[Entry]:
-    """The files without results, if the last run's model and options still hold."""
-    manifest = replace(last, pulled_in=list(inputs.delta.pulled_in) if inputs.delta else [])
-    return await run.runs.offload(lambda: reuse_of(run.spec, inputs, manifest, earlier).to_score())
-
-
-def _failed(last: Manifest | None) -> set[str]:
-    return {part.inputs[0].name for part in last.parts if part.error} if last else set()
-
-
-async def _sample(
-    run: Run, source: Source, inputs: Inputs, last: Manifest | None, run_sample: RunSample
-) -> tuple[Sampled, RowCost]:
-    """Sample the input while workers start. The others do so once some of it was copied."""
-    if not inputs.files:
-        raise InvalidArgument(f"{inputs.note}, and a first run needs some to find the types of its results")
-    inputs = inputs._replace(files=[file for file in inputs.files if folder_of(file.name) not in inputs.misfits])
-    files, guess = len(inputs.files), min(GUESSED_WORKERS, len(_workers(run)))
-    # Only a large split can complete the check, and too late to spare another model's results.
-    may_hurry = not (run.spec.dry_run or run.spec.batch_size) and (last is None or last.model == _model_name(run))
-    hurried_rows = CHECKED_ROWS * SPLITS_PER_SLOT * _capacity(run).slots if may_hurry else math.inf
-
-    async def run_beside_starts(request: Sample) -> Sampled:
-        _warm_up(run, inputs, min(files, guess) if inputs.kind in GROUPED else max(files, guess))
-        return await run_sample(replace(request, keys=tuple(next(iter(inputs.partitions.values())))))
-
-    _warm_up(run, inputs, 1)
-    return await sample(source, inputs, run.spec, _failed(last), run_beside_starts, hurried_rows)
 
 
 async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Entry]) -> dict[str, Layout | str]:

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from idunno.worker.datasets import plan
+from idunno.worker.datasets import draft
 from tests.simulation.datasets.site import Site
 from tests.simulation.fakes.models import SimRunner
 from tests.simulation.world import World
@@ -39,7 +39,7 @@ def test_workers_that_have_the_model_when_planning_ends(files, kind, loaded):
         await world.until(lambda: ledger.job(job).state != "planning", "the plan", 60)
         return [host.state for host in hosts]
 
-    with patch.object(SimRunner, "sample", slow_sample), patch.object(plan, "GUESSED_WORKERS", 2):
+    with patch.object(SimRunner, "sample", slow_sample), patch.object(draft, "GUESSED_WORKERS", 2):
         states = site.world.run(story)
     assert states.count("ready") == loaded
     assert kind == "first" or "waking" not in states
