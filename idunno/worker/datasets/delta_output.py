@@ -118,8 +118,8 @@ def check_unchanged(run: Run, table: OutputTable, manifest: Manifest | None, adv
     recorded = {part.name for part in (*manifest.parts, *manifest.retired)} if manifest else set()
     if (unknown := table.parts - recorded) and (spec.keep_history or not spec.delete or spec.where):
         raise InvalidArgument(
-            f"the Delta table {spec.output} has {len(unknown):,} parts that its manifest lacks, and a run would remove "
-            "them: restore both from the same backup, or choose another output"
+            f"the Delta table {spec.output} has parts that its manifest lacks, and a run would remove them "
+            f"({len(unknown):,}): restore both from the same backup, or choose another output"
         )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
@@ -11,6 +10,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import for_each
+from idunno.jobs.datasets.copied_inputs import SIZE_AND_TIME
 from idunno.jobs.datasets.inputs import Inputs, folder_of
 from idunno.jobs.datasets.manifest import Manifest, Part
 from idunno.jobs.store import SPECIAL, Entry
@@ -19,8 +19,6 @@ from idunno.worker.datasets.run import Run
 from idunno.worker.datasets.source import Source
 
 CHECKED_AT_ONCE: Final = 4
-_SIZE_AND_TIME: Final = re.compile(r"([0-9]+)-[0-9]{17,}")
-"""The version of a file in a shared folder."""
 
 
 async def with_copies_recognised(run: Run, last: Manifest, output: Mapping[str, Entry]) -> Manifest:
@@ -48,7 +46,7 @@ async def with_copies_recognised(run: Run, last: Manifest, output: Mapping[str, 
 
 
 def _has_size(part: Part, file: Entry, *, unless_known: bool) -> bool:
-    match = _SIZE_AND_TIME.fullmatch(part.version)
+    match = SIZE_AND_TIME.fullmatch(part.version)
     return match[1] == str(file.size) if match else unless_known
 
 

@@ -12,6 +12,7 @@ from idunno.formats.detection import ZSTD_SUFFIXES
 from idunno.formats.table_parts import DELTA_ADVICE
 from idunno.jobs.datasets import keys
 from idunno.jobs.datasets import manifest as manifests
+from idunno.jobs.datasets.copied_inputs import probably_copied, with_restored_inputs
 from idunno.jobs.datasets.delta import has_log
 from idunno.jobs.datasets.inputs import Inputs, Listing, fixed_kind, select_inputs
 from idunno.jobs.datasets.manifest import MANIFEST, SUCCESS, Manifest
@@ -25,6 +26,7 @@ from idunno.worker.datasets.earlier import with_copies_recognised
 from idunno.worker.datasets.output import delta_table_above
 from idunno.worker.datasets.run import Run
 from idunno.worker.datasets.source import list_input
+from idunno.worker.datasets.workers import model_name
 
 
 class Survey(NamedTuple):
@@ -54,6 +56,8 @@ async def survey(run: Run) -> Survey:
     table = None
     if has_log(listing.files):
         table = await input_table(run, listing, last, last.pulled_in if last and not has_succeeded else ())
+    elif last is not None:
+        last = await offload(partial(with_restored_inputs, last, listing.files))
     inputs = await (inputs_of(run, table) if table else _plain_inputs(run, listing, last))
     _check_options(run, inputs)
     if last is not None:
@@ -71,6 +75,10 @@ async def select_plain(run: Run, listing: Listing, manifest: Manifest | None) ->
 
 async def _plain_inputs(run: Run, listing: Listing, last: Manifest | None) -> Inputs:
     inputs = await select_plain(run, listing, last)
+    if last is not None and run.spec.keep_history:
+        model = model_name(run)
+        history = (file for part in last.parts if part.state == "done" and part.model != model for file in part.inputs)
+        inputs = inputs._replace(copied=await run.runs.offload(partial(probably_copied, history, listing.files)))
     if inputs.kind == "parquet" and (table := await delta_table_above(run.store, run.spec.input)):
         warning = f"the input is inside the Delta table {table}, and may hold deleted rows: {DELTA_ADVICE}"
         return inputs._replace(note=join_notes(inputs.note, warning))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import shutil
 
 import polars as pl
@@ -71,7 +72,9 @@ class Files(Input):
 
     def update(self):
         rows = self.load(path := self.rng.choice(self.files()))
+        next_day = path.stat().st_mtime + 86_400.25  # these nights are shorter than tar's whole seconds
         self.save(path, [row | {"x": row["x"] + 1} for row in rows])
+        os.utime(path, (next_day, next_day))
         return [row["id"] for row in rows]
 
     def expire(self):
@@ -90,8 +93,13 @@ class Files(Input):
             folder.rename(self.folder / f"{self.key or 'dt'}={folder.name[-1]}")
         return list(self.rows())
 
+    def restore_from_tar(self):
+        for path in self.files():
+            seconds = path.stat().st_mtime_ns // 10**9
+            os.utime(path, (seconds, seconds))
+
     def changes(self):
-        return [self.append, self.append, self.update, self.expire, self.stray_file]
+        return [self.append, self.append, self.update, self.expire, self.stray_file, self.restore_from_tar]
 
 
 class Texts(Files):

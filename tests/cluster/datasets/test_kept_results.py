@@ -176,6 +176,27 @@ def test_history_survives_a_copy_but_an_altered_part_is_not_replaced_unasked(lak
     assert factors(lake, "csv") == [3, 3]
 
 
+@pytest.mark.parametrize("format", ["parquet", "delta"])
+def test_a_plain_input_continues_from_a_tar_and_a_copy_without_times_costs_no_history(lake, format):
+    options = {"format": format, **HISTORY}
+    times(lake, 2)
+    for x in (1, 2, 3):
+        lake.put(f"{x}.csv", {"x": [x]})
+    lake.run("times", **options)
+    with tarfile.open(lake.folder / "in.tar", "w", format=tarfile.GNU_FORMAT) as backup:
+        backup.add(lake.input, "in")
+    times(lake, 3)
+    copy_back(lake.input)
+    assert "3 earlier results" in refusal(lake, **options)
+    with tarfile.open(lake.folder / "in.tar") as backup:
+        backup.extractall(lake.folder, filter="data")
+    assert (lake.run("times", **options).scored, factors(lake, format)) == (0, [2, 2, 2])
+    lake.put("3.csv", {"x": [4]})
+    assert (lake.run("times", **options).scored, factors(lake, format)) == (1, [2, 2, 3])
+    copy_back(lake.input)
+    assert (lake.run("times", all=True, **options).scored, factors(lake, format)) == (3, [3, 3, 3])
+
+
 def test_a_file_that_leaves_a_group_takes_only_its_own_rows(lake):
     times(lake, 2)
     for x in range(1, 121):
