@@ -281,11 +281,14 @@ def tar_entry(info: tarfile.TarInfo) -> Entry:
     return Entry(info.name, "file" if info.isreg() else "folder" if info.isdir() else "other")
 
 
-def _linked_members(entries: Sequence[Entry], stored: Sequence[_Stored], missing: str) -> list[_TarMember]:
+def _linked_members(entries: Sequence[Entry], stored: Sequence[_Stored], *, is_range: bool) -> list[_TarMember]:
     """In the order of their targets, so that a compressed archive is read only once more."""
-    places = [place for place, entry in enumerate(entries) if entry.is_link]
+    places = [place for place, entry in enumerate(entries) if entry.is_link and not entry.is_repeat]
     if not places:
         return []
+    if not is_range:  # a link may be stored twice too, but the planner counts a range's one by one
+        places = list({entries[place]: place for place in places}.values())
+    missing = _NOT_IN_RANGE if is_range else MISSING
     targets = zip(places, map(Links(entries, missing).resolve, places), strict=True)
     ordered = sorted(targets, key=lambda pair: len(entries) if isinstance(pair[1], Bad) else pair[1])
     return [_TarMember(entries[link].name, to if isinstance(to, Bad) else stored[to]) for link, to in ordered]
@@ -322,7 +325,7 @@ class TarArchive(Reader):
         files = [_TarMember(one.name, at) for one, at in zip(entries, stored, strict=True) if one.kind == "file"]
         if not filtered:
             return [_TarMember(valid(name), content) for name, content in files if wanted(name)]
-        links = _linked_members(entries, stored, _NOT_IN_RANGE if is_range else MISSING)
+        links = _linked_members(entries, stored, is_range=is_range)
         return self._choose([_TarMember(from_tar(name), content) for name, content in (*files, *links)], media)
 
     def _choose(self, members: list[_TarMember], media: Media) -> list[_TarMember]:

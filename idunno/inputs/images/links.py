@@ -32,6 +32,11 @@ class Entry(NamedTuple):
     def is_link(self) -> bool:
         return self.kind in ("hard link", "symbolic link")
 
+    @property
+    def is_repeat(self) -> bool:
+        """GNU tar stores a file that it is given twice as a hard link to itself."""
+        return self.kind == "hard link" and _parts(self.name) == _parts(self.target)
+
 
 class Links:
     """The links among all `entries` of an archive. `missing`: the error for an absent target."""

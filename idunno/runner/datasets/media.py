@@ -71,7 +71,8 @@ def shard_layout(request: Inspect) -> Layout | None:
         try:
             for member, member_end in tar_members(file):
                 entry = tar_entry(member)
-                is_row = (entry.kind == "file" or entry.is_link) and is_input(from_tar(entry.name), media)
+                has_content = entry.kind == "file" or (entry.is_link and not entry.is_repeat)
+                is_row = has_content and is_input(from_tar(entry.name), media)
                 if is_row and entry.is_link and size <= WHOLE_BYTES_MAX:  # its target may be anywhere
                     return None if is_cut or start else _undivided(request)
                 if is_row and rows[-1] and sizes[-1] >= PART_BYTES:

@@ -120,7 +120,7 @@ def test_each_link_in_a_zip_has_a_row(tmp_path):
 
 def test_links_to_a_replaced_member_mean_what_they_would_on_disk(tmp_path):
     members = [("a", b"old"), ("hard", (HARD, "a")), ("soft", (SOFT, "a")), ("a", b"new"), ("a", (HARD, "a"))]
-    assert job_rows(tmp_path, tar(members))[2:] == [("hard", b"old"), ("soft", b"new"), ("a", b"new")]
+    assert job_rows(tmp_path, tar(members))[2:] == [("hard", b"old"), ("soft", b"new")]
 
 
 def test_a_deep_name_beside_a_broken_link_needs_little_memory(tmp_path):
@@ -202,3 +202,12 @@ def test_a_tar_that_may_hide_members_is_refused(tmp_path, monkeypatch, damage, p
 def test_the_end_blocks_need_no_padding(tmp_path, end):
     content = tar(FILES)[: 20 * MEMBER_BYTES] + end
     assert dataset_rows(tmp_path, content, 3) == job_rows(tmp_path, content) == FILES
+
+
+@pytest.mark.parametrize("links", [[], [("b.png", (HARD, "0.png"), b"0"), ("c.png", (SOFT, "1.png"), b"1")]])
+def test_a_name_that_tar_was_given_twice_has_one_row(tmp_path, links):
+    """As after `find images | tar c -T -`."""
+    files = [(name, content, content) for name, content in FILES]
+    content = tar([*files, *links, *((name, (HARD, name)) for name, _ in FILES), *links])
+    assert len(dataset_rows(tmp_path, content, 4)) == len(files) + len(links)
+    check(job_rows(tmp_path, content), [*files, *links])
