@@ -15,7 +15,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import Notation, is_number, may_be_grouped
 from idunno.inputs.common.column_matching import ColumnSpec, is_text_header, is_text_name
 from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX
-from idunno.inputs.tables.escapes import Escapes, doubled
+from idunno.inputs.tables.escapes import Escapes, doubled, with_literal_backslashes
 from idunno.inputs.tables.layout import SAMPLE_ROWS, Layout, detect_layout, is_blank, text_header_index
 
 NO_SEP: Final = "\uffff"
@@ -44,11 +44,14 @@ class Dialect:
     spaced: bool = False  # a blank follows each separator
     per_line: bool = False  # each line is a record, even with an unclosed quote
     unquoted: bool = False  # no line of the sample begins with a quotation mark
+    has_quoted_cells: bool = False  # with `backslash`: so its writer escapes no separator or line break
 
     def reader(self, lines: Iterable[str]) -> Iterator[list[str]]:
         """The records. It raises csv.Error for one that is malformed, and goes on with the next."""
         if self.separator == BLANKS:
             lines = (line.rstrip() for line in lines)
+        if self.backslash and self.has_quoted_cells:
+            lines = with_literal_backslashes(lines)
         if self.backslash:  # Python would drop the one of \N or C:\temp
             lines = (_BACKSLASH.sub(r"\\\\", line) if "\\" in line else line for line in lines)
         return csv.reader(
@@ -124,7 +127,8 @@ def _sample(lines: Sequence[str], separator: str, *, at_eof: bool) -> _Sample:
     if _has_backslashes(lines):
         undecided = usual.escapes().undecided_from(lines, at_eof=at_eof)
         if undecided is None:
-            candidates.insert(0, (lines, replace(usual, backslash=True)))
+            has_quoted_cells = any('"' in line.replace('\\"', "") for line in lines)
+            candidates.insert(0, (lines, replace(usual, backslash=True, has_quoted_cells=has_quoted_cells)))
         elif undecided < len(lines):  # as one open cell, the rest would show nothing of the table
             candidates.insert(0, ([*lines[:undecided], *map(doubled, lines[undecided:])], usual))
     for text, candidate in candidates:

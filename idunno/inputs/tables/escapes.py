@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import csv
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum, auto
 from itertools import islice
@@ -23,6 +24,7 @@ AMBIGUOUS: Final = (
 )
 _STANDARD_TEXT: Final = r'(?:[^"]++|"")*+'
 _SPARK_TEXT: Final = r'(?:[^"\\]++|\\.?)*+'
+_TOKEN: Final = re.compile(r'\\[\\"]?|"')
 
 
 class Quoting(Enum):
@@ -65,7 +67,7 @@ class Escapes:
     mark inside a cell that does not begin with one."""
 
     def __init__(self, separator: str, reader: Callable[[Iterable[str]], Iterator[list[str]]], *, spaced: bool) -> None:
-        self._reader = reader
+        self._reader, self._separator = reader, separator
         between, opening = re.escape(separator), ' *"' if spaced else '"'
         cell = rf'(?:{opening}TEXT"|[^"{between}]*+)'
         line = rf"(?:{cell}{between})*+(?:{cell}|(?P<open>{opening}TEXT))"
@@ -117,9 +119,10 @@ class Escapes:
     def undecided_from(self, lines: Sequence[str], *, at_eof: bool) -> int | None:
         """The first line of a sample whose quoting depends on later ones, or else the line count.
         None: it has an escape that the standard cannot explain."""
-        start = 0
+        widths = Counter(line.count(self._separator) + 1 for line in lines if '"' not in line and line.strip())
+        start, width = 0, max(widths, key=widths.__getitem__, default=0)
         while start < len(lines):
-            verdict = self.judge(islice(lines, start, None))
+            verdict = self.judge(islice(lines, start, None), width)
             if verdict.has_run_out and not at_eof and verdict.quoting is not Quoting.STANDARD:
                 return start
             if verdict.quoting is Quoting.SPARK or (verdict.quoting is Quoting.NEITHER and '\\"' in lines[start]):
@@ -138,6 +141,24 @@ def _is_decided(standard: _Reading, spark: _Reading) -> bool:
         return not spark.is_unfinished
     is_alone = not spark.is_valid or not (standard.is_open or spark.is_open)
     return bool(standard.lines) and is_alone
+
+
+def with_literal_backslashes(lines: Iterable[str]) -> Iterator[str]:
+    """Escaped records in which each backslash outside quoted cells is escaped, unless it escapes a
+    quotation mark or a backslash. Spark does not quote a cell that only ends in one."""
+    is_open = False
+
+    def literal(token: re.Match[str]) -> str:
+        nonlocal is_open
+        is_open ^= token[0] == '"'
+        return token[0] * 2 if token[0] == "\\" and not is_open else token[0]
+
+    for line in lines:
+        if "\\" in line:
+            yield _TOKEN.sub(literal, line)
+        else:
+            is_open ^= bool(line.count('"') % 2)
+            yield line
 
 
 def doubled(text: str) -> str:

@@ -106,3 +106,21 @@ def test_the_tables_width_decides_between_two_readings(tmp_path):
     above = "id,text,size\n" + "1,plain,1\n" * 1_500
     assert read(tmp_path / "t", above + '2,"C:\\",1\n3,disk,5"\n')[-2:] == ["C:\\", "disk"]
     assert read(tmp_path / "t", above + '2,"32\\"\nwide",1\n')[-2:] == ["plain", '32"\nwide']
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_late_unquoted_cell_of_spark_may_end_in_a_backslash(tmp_path, step):
+    texts = ['say "hi" twice', *["plain"] * 1_100, "two\\\nlines", "C:\\tmp\\", "next"]
+    records = [record[::step] for record in [("id", "text"), *enumerate(texts)]]
+    assert read(tmp_path / "t", spark(records)) == texts
+
+
+def test_a_writer_that_quotes_nothing_escapes_separators_and_line_breaks(tmp_path):
+    texts = ['say "hi"', *["plain"] * 1_100, "a,b", "two\nlines", "last"]
+    settings = {"quoting": csv.QUOTE_NONE, "escapechar": "\\"}
+    assert read(tmp_path / "t", standard([("id", "text"), *enumerate(texts)], **settings)) == texts
+
+
+def test_the_samples_width_shows_sparks_quoting(tmp_path):
+    texts = ['27"\nblack', "C:\\a, b"]
+    assert read(tmp_path / "t", spark([("id", "text", "k"), *((1, text, 7) for text in texts)])) == texts
