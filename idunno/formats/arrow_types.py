@@ -61,6 +61,8 @@ def wider_type(fixed: Any, other: Any) -> Any:
         other = other.value_type
     if pa.types.is_null(fixed) or pa.types.is_null(other) or fixed == other:
         return other if pa.types.is_null(fixed) else fixed
+    if _is_stored_as(fixed, other) or _is_stored_as(other, fixed):
+        return fixed
     if _children(fixed) or _children(other):
         return _wider_container(fixed, other)
     if _is_exact(fixed) and _is_exact(other):
@@ -72,13 +74,18 @@ def wider_type(fixed: Any, other: Any) -> Any:
     return common_type(fixed, other)
 
 
+def _is_stored_as(kind: Any, storage: Any) -> bool:
+    """Only some writers mark JSON and UUIDs as such."""
+    return getattr(kind, "extension_name", "") in ("arrow.json", "arrow.uuid") and kind.storage_type == storage
+
+
 def _wider_container(fixed: Any, other: Any) -> Any:
     pairs = _pairs(fixed, other)
     if pairs is None or any(wider_type(*pair) is None for pair in pairs.values()):
         return None
     if pa.types.is_fixed_size_list(fixed) and fixed.list_size != getattr(other, "list_size", None):
         fixed = pa.list_(fixed.value_type)
-    return with_leaves(_with_children(grown_type(fixed, other), other, wider_type), lambda leaf: leaf)
+    return _nullable(_with_children(grown_type(fixed, other), other, wider_type))
 
 
 def _wider_exact(fixed: Any, other: Any) -> Any:
@@ -112,7 +119,7 @@ def holds_all(wide: Any, narrow: Any) -> bool:
     """Whether each value of the type `narrow` is certain to fit into `wide`."""
     if wide == narrow or pa.types.is_null(narrow):
         return True
-    if wider_type(wide, narrow) != with_leaves(wide, lambda leaf: leaf):
+    if wider_type(wide, narrow) != _nullable(wide):
         return False
     if pairs := _pairs(wide, narrow):
         nullable = {name: field.nullable for name, field in _children(narrow).items()}
@@ -154,6 +161,10 @@ def with_leaves(kind: Any, change: Callable[[Any], Any]) -> Any:
         return change(kind)
     fields = [pa.field(field.name, with_leaves(field.type, change)) for field in children.values()]
     return _container(kind, fields)
+
+
+def _nullable(kind: Any) -> Any:
+    return with_leaves(kind, lambda leaf: leaf)
 
 
 def _leaves(kind: Any) -> Iterator[Any]:
@@ -258,6 +269,8 @@ def _converted_leaf(array: Any, kind: Any) -> Any:
     if pa.types.is_integer(array.type) and pa.types.is_decimal(common):  # a direct cast goes by the type's digits
         array = array.cast(_as_decimal(array.type))
     wide = array.cast(common)
+    if pa.types.is_decimal(array.type) and not wide.cast(array.type).equals(array):
+        raise pa.ArrowInvalid("an overflow")  # pyarrow misses some when it adds decimal places
     result = wide.cast(kind)
     # pyarrow takes the rounding of floats for safe.
     if common != kind and not _are_equal(result.cast(common), wide):

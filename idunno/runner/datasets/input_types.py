@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import textwrap
 from collections.abc import Container, Mapping, Sequence
 from functools import partial
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import join_notes
 from idunno.formats import cells
-from idunno.formats.arrow_types import common_type, converted, grown_type, rezoned, zones_of
+from idunno.formats.arrow_types import common_type, converted, grown_type, rezoned, wider_type, zones_of
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.rows import base_of
 from idunno.inputs.tables.arrow_columns import NATIVE
@@ -29,6 +30,7 @@ from idunno.models.signature import TEXT, Column, Signature, takes_frame
 from idunno.runner.datasets.reading import SplitReader, check_columns, note_gaps
 
 _SHOWN: Final = {"double": "float64", "float": "float32", "large_string": "string", TEXT: "string"}
+_FAMILIES: Final = (pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal, pa.types.is_timestamp)
 
 
 def arrow_type(name: str) -> Any:
@@ -66,9 +68,16 @@ def misfit(name: object, found: object, fixed: object, *, is_kept: bool) -> Inva
     """Of one of the model's columns."""
     if zones := zone_advice(found, fixed):
         return InvalidArgument(f"{difference(name, found, fixed)}: {zones}")
-    are_numbers = all(str(kind).lower().startswith(("int", "uint", "float", "double")) for kind in (found, fixed))
-    advice = with_schema(name, "float64" if are_numbers else "TYPE", is_kept=is_kept)
+    advice = with_schema(name, _type_for_both(found, fixed), is_kept=is_kept)
     return InvalidArgument(f"{difference(name, found, fixed)}: correct the file, or {advice}")
+
+
+def _type_for_both(one: object, other: object) -> str:
+    """For `--schema`. Floats would round long integers."""
+    names = [str(kind).lower() for kind in (one, other)]
+    if all(name.startswith(("int", "uint")) for name in names):
+        return "string" if "uint64" in names else "int64"
+    return "float64" if all(name.startswith(("int", "uint", "float", "double")) for name in names) else "TYPE"
 
 
 def zone_advice(found: object, fixed: object) -> str:
@@ -103,6 +112,14 @@ def has_optional_columns(reader: SplitReader) -> bool:
 
 def pandas_types(schema: Any) -> dict[str, str]:
     return {column["name"]: column["numpy_type"] for column in (schema.pandas_metadata or {}).get("columns", ())}
+
+
+def metadata_without(schema: Any, names: Container[str]) -> dict[str, str] | None:
+    """What pandas has stored in the schema, except for columns that now have another type."""
+    if not (pandas := schema.pandas_metadata):
+        return None
+    pandas["columns"] = [column for column in pandas["columns"] if column["name"] not in names]
+    return {"pandas": json.dumps(pandas)}
 
 
 def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Mapping[str, str]) -> None:
@@ -209,18 +226,26 @@ def hold_parquet(reader: SplitReader, stored: Any, given: Container[str], kept: 
     # A model that takes a key as text gets 007 beside 12.
     words = {key for key, value in source.constants.items() if cells.is_text(value.type) and key not in given}
     fixed = {one.name: one.type for one in stored if not pa.types.is_null(one.type) and one.name not in words}
-    kept_names = {one.name for one in kept}
+    kept_names, widened = {one.name for one in kept}, set[str]()
 
     def as_fixed(name: str, column: Any) -> Any:
         kind = grown_type(fixed.get(name, column.type), column.type)
+        if name in widened:  # `hold_to` reads a whole split first, so all its batches get one type
+            return column
         if (result := converted(column, kind)) is not None:
             return result
-        if name not in given:
+        if name in given:
+            return as_given_type(name, column, kind)
+        if not _is_wider(column.type, kind):
             raise misfit(name, column.type, kind, is_kept=name in kept_names)
-        return as_given_type(name, column, kind)
+        widened.add(name)
+        note = f"the model gets the {shown_type(kind)} column {name} as {shown_type(column.type)} where it needs that"
+        reader.note = join_notes(reader.note, note)
+        return column
 
     def convert(table: Any) -> Any:
-        return pa.table({name: as_fixed(name, table[name]) for name in table.column_names}, metadata=stored.metadata)
+        columns = {name: as_fixed(name, table[name]) for name in table.column_names}
+        return pa.table(columns, metadata=metadata_without(stored, widened) if widened else stored.metadata)
 
     if reader.typed is not None:
         source.convert = convert
@@ -229,6 +254,11 @@ def hold_parquet(reader: SplitReader, stored: Any, given: Container[str], kept: 
         is_other = common_type(rezoned(field, stored.field(field.name)), fixed[field.name]) is None
         if is_other and source.null_counts()[field.name] < source.count():
             raise misfit(field.name, field.type, fixed[field.name], is_kept=field.name in kept_names)
+
+
+def _is_wider(own: Any, fixed: Any) -> bool:
+    """Whether the types differ only in width or precision, so that a model can take either."""
+    return any(is_kind(own) and is_kind(fixed) for is_kind in _FAMILIES) and wider_type(fixed, own) is not None
 
 
 def _rezoned_fields(own: Any, fixed: Any) -> dict[str, tuple[Any, Any]]:

@@ -212,8 +212,8 @@ def misfits(table: Columnar, wanted: Any, *, has_values: bool) -> list[str] | No
 
 def _fits(column: Any, kind: Any) -> bool:
     """Zones are no matter of values."""
-    naive = (with_leaves(one, _without_zone) if zones_of(one) else one for one in (column.type, kind))
-    return converted(column.cast(next(naive)), next(naive)) is not None
+    own, wanted = (with_leaves(one, _without_zone) if zones_of(one) else one for one in (column.type, kind))
+    return converted(column.cast(own), wanted) is not None
 
 
 def _without_zone(kind: Any) -> Any:
@@ -286,11 +286,13 @@ def _united(fixed: Any, own: Any, request: UniteKept) -> Any:
     new = own.with_type(arrow_type(given)) if given else for_spark(portable(own))
     if fixed is None or FINER in marks(own) - marks(fixed):
         return _marked(new, marks(own) - {NEEDED} | {LATE})
-    if EMPTY in marks(own):
-        return fixed
-    known = marks(fixed) - {EMPTY}
     may_change = request.is_new or request.can_widen or request.spec.format != "delta"  # its files must agree
-    if may_change and EMPTY in marks(fixed) and common_type(fixed.type, rezoned(new, fixed)) != fixed.type:
+    is_guess = may_change and EMPTY in marks(fixed)
+    if EMPTY in marks(own):  # an empty list is no null, and needs a type of list
+        needs_list = pa.types.is_nested(new.type) and not pa.types.is_nested(fixed.type)
+        return fixed.with_type(new.type) if is_guess and needs_list else fixed
+    known = marks(fixed) - {EMPTY}
+    if is_guess and common_type(fixed.type, rezoned(new, fixed)) != fixed.type:
         return _marked(new, known - {INT96} | marks(own) & {INT96})
     is_local = zones_of(own.type) == {None} and not is_int96(own)  # so the column's times are no instants any more
     return _marked(fixed.with_type(grown_type(fixed.type, new.type)), known - {INT96} if is_local else known)
@@ -306,14 +308,14 @@ def _widen(fields: dict[str, Any], guessed: set[str], schemas: Sequence[Any], re
         today = _as_written(fields[name], request.spec)
         is_free = name in guessed and len({own.type for _, own in seen}) == 1
         for at, own in seen:
-            kind = rezoned(own, today)
+            kind = _microseconds_first(today.type, rezoned(own, today))
             if _next_type(today.type, kind, is_free=is_free) in (None, today.type):
                 continue
             if NEEDED not in marks(own) and own.name not in request.misfits.get(at, ()):
                 doubts[at].append(today.with_name(own.name))
             elif (wider := _next_type(fields[name].type, kind, is_free=is_free)) is not None:
                 fields[name] = _marked(fields[name].with_type(wider), marks(fields[name]) - {FINAL})
-                if _as_written(fields[name], request.spec).type == today.type:
+                if _as_written(fields[name], request.spec).type == today.type:  # only nanoseconds differ
                     raise unstorable(name, "it has nanoseconds")
     return {at: _wanted(doubted) for at, doubted in doubts.items()}
 
@@ -328,6 +330,17 @@ def _with_values(names: Collection[str], schemas: Sequence[Any]) -> dict[str, li
     return found
 
 
+def _microseconds_first(fixed: Any, own: Any) -> Any:
+    """A file's type, without nanoseconds if it widens `fixed` even so. INT96 and pandas declare
+    them for any time, and Spark cannot read them."""
+    coarse = _without_nanoseconds(own)
+    return own if wider_type(fixed, coarse) == fixed else coarse
+
+
+def _without_nanoseconds(kind: Any) -> Any:
+    return with_leaves(kind, lambda leaf: for_spark(pa.field("", leaf)).type)
+
+
 def _next_type(fixed: Any, own: Any, *, is_free: bool) -> Any:
     """`is_free`: no value needs `fixed`. pandas guesses floats, which cannot hold long integers."""
     wider = wider_type(fixed, own)
@@ -336,9 +349,7 @@ def _next_type(fixed: Any, own: Any, *, is_free: bool) -> Any:
 
 def _as_written(field: Any, spec: DatasetSpec) -> Any:
     """Delta Lake has no nanoseconds."""
-    if spec.format != "delta":
-        return field
-    return field.with_type(with_leaves(field.type, lambda leaf: for_spark(pa.field("", leaf)).type))
+    return field.with_type(_without_nanoseconds(field.type)) if spec.format == "delta" else field
 
 
 def _is_final(name: str, request: UniteKept) -> bool:

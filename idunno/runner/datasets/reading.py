@@ -134,8 +134,7 @@ def note_gaps(reader: Reader, names: Sequence[str]) -> None:
 
 def notes_of(reader: Reader) -> list[str]:
     """The notes of all layers, which may have got more while they were read."""
-    inner = notes_of(reader.source) if isinstance(reader, Layer) else []
-    return list(dict.fromkeys([*inner, *sentences(reader.note)]))
+    return list(dict.fromkeys(sentences(reader.note)))
 
 
 def check_columns(own: Collection[object], fixed: Collection[object], *, is_frame: bool = False) -> None:

@@ -3,7 +3,6 @@ them decide, and the others fail later."""
 
 from __future__ import annotations
 
-import json
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -26,7 +25,13 @@ from idunno.jobs.datasets.keys import schema_type
 from idunno.jobs.datasets.pieces import Types
 from idunno.models.columns import listed
 from idunno.models.signature import Column
-from idunno.runner.datasets.input_types import arrow_type, as_given, has_optional_columns, hold_parquet
+from idunno.runner.datasets.input_types import (
+    arrow_type,
+    as_given,
+    has_optional_columns,
+    hold_parquet,
+    metadata_without,
+)
 from idunno.runner.datasets.kept_columns import as_spelled_in, portable
 from idunno.runner.datasets.reading import SplitReader
 
@@ -156,12 +161,11 @@ def _unified(schemas: Sequence[Any], given: Mapping[str, str], *, is_union: bool
         for name, field in zip(as_spelled_in(own, schema.names) if is_union else schema.names, schema, strict=True):
             own[name].append(field)
     fields = [pa.field(name, arrow_type(given[name])) if name in given else _one_field(name, own[name]) for name in own]
-    if not schemas or not (pandas := schemas[0].pandas_metadata):
+    if not schemas or not schemas[0].pandas_metadata:
         return pa.schema(fields)
     types = {field.name: field.type for field in fields}
     changed = {field.name for field in schemas[0] if field.type != types[field.name] or pa.types.is_null(field.type)}
-    pandas["columns"] = [column for column in pandas["columns"] if column["name"] not in changed]
-    return pa.schema(fields, {"pandas": json.dumps(pandas)})
+    return pa.schema(fields, metadata_without(schemas[0], changed))
 
 
 def _one_field(name: str, fields: Sequence[Any]) -> Any:

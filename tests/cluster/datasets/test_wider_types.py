@@ -107,6 +107,44 @@ def test_long_integers_stay_exact_in_a_split_without_the_null(lake, first):
     assert {f"[{2**60 + 1}]", f"[{2**60 + 3}]"} < set(lake.table()["output"])
 
 
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (pd.array([1], "int32"), [2**60 + 1]),
+        (pd.array([1], "Int32"), pd.array([2**60 + 1], "Int64")),
+        (pd.array([0.5], "float32"), [0.1]),
+        ([Decimal("1.5")], [Decimal("12.25")]),
+        (pd.DatetimeIndex([NOON]).as_unit("ms"), [pd.Timestamp(NOON.replace(microsecond=3))]),
+    ],
+)
+def test_a_wider_column_reaches_the_model_with_its_values(lake, first, second):
+    lake.put("0.parquet", {"x": first})
+    lake.run("cells")
+    lake.put("1.parquet", {"x": second})
+    report = lake.run("cells")
+    assert (report.scored, len(report.notes)) == (1, 1)
+    own = pd.read_parquet(lake.input / "1.parquet").astype(object).values.tolist()[0]
+    assert lake.table()["output"][1] == repr(own)
+
+
+@pytest.mark.parametrize(("kind", "value"), [("int32", 2**40), ("float32", 0.1)])
+def test_the_result_of_a_wider_column_is_exact(lake, kind, value):
+    lake.put("0.parquet", {"x": pd.array([1], kind)})
+    lake.run()
+    lake.put("1.parquet", {"x": [value]})
+    lake.run()
+    assert lake.table()["y"].tolist() == [2, 2 * value]
+
+
+@each_output
+def test_int96_widens_milliseconds_only_to_microseconds(lake, format):
+    nights = [(NOON, "ms", {}), (NOON.replace(microsecond=3), "us", INT96), (NOON.replace(year=9999), "ms", {})]
+    for number, (time, unit, options) in enumerate(nights):
+        put(lake, number, {"at": pa.array([time], pa.timestamp(unit, "UTC"))}, **options)
+        lake.run("named", keep=["at"], format=format)
+    assert whole(lake, format)["at"].to_pylist() == [time for time, _, _ in nights]
+
+
 def required(kind):
     return pa.field("a", kind, nullable=False)
 
@@ -120,6 +158,8 @@ WIDER = {
     "unsigned": (pa.array([-1]), pa.array([2**64 - 1], pa.uint64())),
     "micro": (pa.array([1], pa.timestamp("ms", "UTC")), pa.array([1], pa.timestamp("us", "Asia/Tokyo"))),
     "null": (pa.array([None]), pa.array([5])),
+    "no items": (pa.array([None]), pa.array([[]], pa.list_(pa.int32()))),
+    "json": (pa.array(["1"]), pa.array(["[2]"], pa.json_())),
     "ids": (pa.array([None], pa.float64()), pa.array([2**60 + 1])),
     "view": (pa.array([[1]], pa.list_view(pa.int8())), pa.array([[999]])),
     "empty": (pa.array([[]]), pa.array([[1, 2]])),
@@ -190,7 +230,12 @@ def test_wider_types_whose_values_fit_change_nothing(lake, format, padding):
 
 @pytest.mark.parametrize(
     ("first", "second"),
-    [([2**60 + 1], [0.5]), ([datetime(9999, 1, 1)], pa.array([1], pa.timestamp("ns"))), ([1], ["one"])],
+    [
+        ([Decimal(4 * 10**20)], pa.array([Decimal("0.5")], pa.decimal128(38, 18))),
+        ([2**60 + 1], [0.5]),
+        ([datetime(9999, 1, 1)], pa.array([1], pa.timestamp("ns"))),
+        ([1], ["one"]),
+    ],
 )
 def test_no_type_is_chosen_that_loses_earlier_values(lake, first, second):
     put(lake, 0, {"v": first})
