@@ -51,7 +51,7 @@ class Dialect:
         if self.separator == BLANKS:
             lines = (line.rstrip() for line in lines)
         if self.backslash and self.has_quoted_cells:
-            lines = with_literal_backslashes(lines)
+            lines = with_literal_backslashes(lines, self.separator + " " * self.spaced)
         if self.backslash:  # Python would drop the one of \N or C:\temp
             lines = (_BACKSLASH.sub(r"\\\\", line) if "\\" in line else line for line in lines)
         return csv.reader(
@@ -127,7 +127,7 @@ def _sample(lines: Sequence[str], separator: str, *, at_eof: bool) -> _Sample:
     if _has_backslashes(lines):
         undecided = usual.escapes().undecided_from(lines, at_eof=at_eof)
         if undecided is None:
-            has_quoted_cells = any('"' in line.replace('\\"', "") for line in lines)
+            has_quoted_cells = any('"' in line.replace('\\"', "") for line in lines if '\\"' in line)
             candidates.insert(0, (lines, replace(usual, backslash=True, has_quoted_cells=has_quoted_cells)))
         elif undecided < len(lines):  # as one open cell, the rest would show nothing of the table
             candidates.insert(0, ([*lines[:undecided], *map(doubled, lines[undecided:])], usual))

@@ -10,10 +10,9 @@ from __future__ import annotations
 
 import csv
 import re
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum, auto
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
 from idunno.inputs.common.rows import MEMBER_BYTES_MAX
@@ -24,7 +23,7 @@ AMBIGUOUS: Final = (
 )
 _STANDARD_TEXT: Final = r'(?:[^"]++|"")*+'
 _SPARK_TEXT: Final = r'(?:[^"\\]++|\\.?)*+'
-_TOKEN: Final = re.compile(r'\\[\\"]?|"')
+_TOKEN: Final = re.compile(r'\\[\\"]?|""?')
 
 
 class Quoting(Enum):
@@ -119,8 +118,7 @@ class Escapes:
     def undecided_from(self, lines: Sequence[str], *, at_eof: bool) -> int | None:
         """The first line of a sample whose quoting depends on later ones, or else the line count.
         None: it has an escape that the standard cannot explain."""
-        widths = Counter(line.count(self._separator) + 1 for line in lines if '"' not in line and line.strip())
-        start, width = 0, max(widths, key=widths.__getitem__, default=0)
+        start, width = 0, self._width_of(lines)
         while start < len(lines):
             verdict = self.judge(islice(lines, start, None), width)
             if verdict.has_run_out and not at_eof and verdict.quoting is not Quoting.STANDARD:
@@ -129,6 +127,12 @@ class Escapes:
                 return None
             start += verdict.lines
         return len(lines)
+
+    def _width_of(self, lines: Iterable[str]) -> int:
+        """Of the table, by its lines before the first quotation mark; 0 if they do not show it."""
+        plain = takewhile(lambda line: '"' not in line, lines)
+        widths = {line.count(self._separator) + 1 for line in plain if self._separator in line}
+        return widths.pop() if len(widths) == 1 else 0
 
     @staticmethod
     def requoted(record: str) -> str:
@@ -143,22 +147,20 @@ def _is_decided(standard: _Reading, spark: _Reading) -> bool:
     return bool(standard.lines) and is_alone
 
 
-def with_literal_backslashes(lines: Iterable[str]) -> Iterator[str]:
+def with_literal_backslashes(lines: Iterable[str], openers: str) -> Iterator[str]:
     """Escaped records in which each backslash outside quoted cells is escaped, unless it escapes a
-    quotation mark or a backslash. Spark does not quote a cell that only ends in one."""
+    quotation mark or a backslash. Spark does not quote a cell that only ends in one. `openers`:
+    the characters after which a quotation mark opens a cell."""
     is_open = False
 
     def literal(token: re.Match[str]) -> str:
         nonlocal is_open
-        is_open ^= token[0] == '"'
+        if token[0] == '"':
+            is_open = not is_open and (token.start() == 0 or token.string[token.start() - 1] in openers)
         return token[0] * 2 if token[0] == "\\" and not is_open else token[0]
 
     for line in lines:
-        if "\\" in line:
-            yield _TOKEN.sub(literal, line)
-        else:
-            is_open ^= bool(line.count('"') % 2)
-            yield line
+        yield _TOKEN.sub(literal, line) if "\\" in line or line.count('"') % 2 else line
 
 
 def doubled(text: str) -> str:

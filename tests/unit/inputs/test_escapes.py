@@ -95,9 +95,9 @@ def test_a_blank_before_a_quotation_mark_inside_a_cell_strips_no_other_cell(tmp_
     assert read(tmp_path / "t", standard([("id", "text"), *enumerate(texts)])) == texts
 
 
-@pytest.mark.parametrize("before", [0, 1_500])
+@pytest.mark.parametrize("before", ["", "1,plain\n" * 1_500, '1,"a\nb\nc\nd"\n'], ids=["first", "late", "prose"])
 def test_two_valid_readings_are_refused(tmp_path, before):
-    content = "id,text\n" + "1,plain\n" * before + '2,"C:\\"\n3,a disk of 5"\n'
+    content = "id,text\n" + before + '2,"C:\\"\n3,a disk of 5"\n'
     with pytest.raises(InvalidArgument, match="may end its cell, or be an escaped quotation mark"):
         read(tmp_path / "t", content)
 
@@ -113,12 +113,14 @@ def test_a_late_unquoted_cell_of_spark_may_end_in_a_backslash(tmp_path, step):
     texts = ['say "hi" twice', *["plain"] * 1_100, "two\\\nlines", "C:\\tmp\\", "next"]
     records = [record[::step] for record in [("id", "text"), *enumerate(texts)]]
     assert read(tmp_path / "t", spark(records)) == texts
+    with_stray_mark = spark(records).replace('"two\\\\\nlines"', '5" disk')
+    assert read(tmp_path / "t", with_stray_mark)[-3:] == ['5" disk', *texts[-2:]]
 
 
 def test_a_writer_that_quotes_nothing_escapes_separators_and_line_breaks(tmp_path):
     texts = ['say "hi"', *["plain"] * 1_100, "a,b", "two\nlines", "last"]
     settings = {"quoting": csv.QUOTE_NONE, "escapechar": "\\"}
-    assert read(tmp_path / "t", standard([("id", "text"), *enumerate(texts)], **settings)) == texts
+    assert read(tmp_path / "t", '"id","text"\n' + standard(enumerate(texts), **settings)) == texts
 
 
 def test_the_samples_width_shows_sparks_quoting(tmp_path):
