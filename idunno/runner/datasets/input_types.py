@@ -114,11 +114,14 @@ def pandas_types(schema: Any) -> dict[str, str]:
     return {column["name"]: column["numpy_type"] for column in (schema.pandas_metadata or {}).get("columns", ())}
 
 
-def metadata_without(schema: Any, names: Container[str]) -> dict[str, str] | None:
-    """What pandas has stored in the schema, except for columns that now have another type."""
+def pandas_metadata(schema: Any, changed: Container[str], own: Any = None) -> dict[str, str] | None:
+    """What pandas has stored in the schema. Columns whose types have `changed` are left out, or
+    described as in a file's `own` schema."""
     if not (pandas := schema.pandas_metadata):
         return None
-    pandas["columns"] = [column for column in pandas["columns"] if column["name"] not in names]
+    pandas["columns"] = [column for column in pandas["columns"] if column["name"] not in changed]
+    if own is not None and own.pandas_metadata:
+        pandas["columns"] += [column for column in own.pandas_metadata["columns"] if column["name"] in changed]
     return {"pandas": json.dumps(pandas)}
 
 
@@ -239,13 +242,13 @@ def hold_parquet(reader: SplitReader, stored: Any, given: Container[str], kept: 
         if not _is_wider(column.type, kind):
             raise misfit(name, column.type, kind, is_kept=name in kept_names)
         widened.add(name)
-        note = f"the model gets the {shown_type(kind)} column {name} as {shown_type(column.type)} where it needs that"
+        note = f"the model gets {name} as {shown_type(column.type)} where its values do not fit {shown_type(kind)}"
         reader.note = join_notes(reader.note, note)
         return column
 
     def convert(table: Any) -> Any:
         columns = {name: as_fixed(name, table[name]) for name in table.column_names}
-        return pa.table(columns, metadata=metadata_without(stored, widened) if widened else stored.metadata)
+        return pa.table(columns, metadata=pandas_metadata(stored, widened, own) if widened else stored.metadata)
 
     if reader.typed is not None:
         source.convert = convert

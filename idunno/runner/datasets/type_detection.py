@@ -30,7 +30,7 @@ from idunno.runner.datasets.input_types import (
     as_given,
     has_optional_columns,
     hold_parquet,
-    metadata_without,
+    pandas_metadata,
 )
 from idunno.runner.datasets.kept_columns import as_spelled_in, portable
 from idunno.runner.datasets.reading import SplitReader
@@ -165,7 +165,7 @@ def _unified(schemas: Sequence[Any], given: Mapping[str, str], *, is_union: bool
         return pa.schema(fields)
     types = {field.name: field.type for field in fields}
     changed = {field.name for field in schemas[0] if field.type != types[field.name] or pa.types.is_null(field.type)}
-    return pa.schema(fields, metadata_without(schemas[0], changed))
+    return pa.schema(fields, pandas_metadata(schemas[0], changed))
 
 
 def _one_field(name: str, fields: Sequence[Any]) -> Any:

@@ -111,7 +111,7 @@ def test_long_integers_stay_exact_in_a_split_without_the_null(lake, first):
     ("first", "second"),
     [
         (pd.array([1], "int32"), [2**60 + 1]),
-        (pd.array([1], "Int32"), pd.array([2**60 + 1], "Int64")),
+        (pd.array([1], "Int32"), pd.array([2**40, None], "Int64")),
         (pd.array([0.5], "float32"), [0.1]),
         ([Decimal("1.5")], [Decimal("12.25")]),
         (pd.DatetimeIndex([NOON]).as_unit("ms"), [pd.Timestamp(NOON.replace(microsecond=3))]),
