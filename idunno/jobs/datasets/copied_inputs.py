@@ -7,7 +7,7 @@ it has their sizes and modification times.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,6 +19,8 @@ SIZE_AND_TIME: Final = re.compile(r"([0-9]+)-([0-9]{17,20})")
 """The version of a file in a shared folder."""
 RESOLUTIONS_NS: Final = (100, 10**3, 10**6, 10**9)
 """Of the times that file systems and backups keep. GNU tar and scp keep whole seconds."""
+COPIED_SHARE: Final = 0.75
+"""Of the files, above which their new versions are more likely from a copy than from edits."""
 
 
 def with_restored_inputs(last: Manifest, listed: Iterable[Entry]) -> Manifest:
@@ -41,15 +43,22 @@ def _has_truncated_time(file: Entry, scored: Entry) -> bool:
     now, before = SIZE_AND_TIME.fullmatch(file.version), SIZE_AND_TIME.fullmatch(scored.version)
     if now is None or before is None or file.size != scored.size:
         return False
-    return any(int(now[2]) == int(before[2]) // step * step for step in RESOLUTIONS_NS)
+    coarse, fine = sorted((int(now[2]), int(before[2])))  # the original may come back after its backup
+    return any(coarse == fine // step * step for step in RESOLUTIONS_NS)
 
 
-def probably_copied(scored: Iterable[Entry], listed: Iterable[Entry]) -> set[str]:
-    """The inputs that have a new version and their old size, if that looks like a copy: none has
-    kept its version, and most have kept their size. One such file alone is an ordinary edit."""
+def probably_copied(last: Manifest, model: str, listed: Iterable[Entry]) -> set[str]:
+    """The inputs that have a new version and their old size, if nearly all do, or nearly all that
+    another model than this one has scored."""
     files = {file.name: file for file in listed}
-    present = {file for file in scored if file.name in files}
-    if any(file == files[file.name] for file in present):
-        return set()
-    same_size = {file.name for file in present if file.size == files[file.name].size}
-    return same_size if len(same_size) > max(1, len(present) // 2) else set()
+    done = [part for part in last.parts if part.state == "done"]
+    return _copied_inputs(done, files) | _copied_inputs([part for part in done if part.model != model], files)
+
+
+def _copied_inputs(parts: Iterable[Part], files: Mapping[str, Entry]) -> set[str]:
+    """An edit often keeps a file's size, so a few such files show no copy."""
+    present = {file for part in parts for file in part.inputs if file.name in files}
+    changed = [file for file in present if file != files[file.name]]
+    same_size = {file.name for file in changed if file.size == files[file.name].size}
+    is_copy = len(changed) > COPIED_SHARE * len(present) and len(same_size) > max(1, len(changed) // 2)
+    return same_size if is_copy else set()

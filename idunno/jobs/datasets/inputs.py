@@ -54,7 +54,7 @@ class Inputs(NamedTuple):
     misfits: Mapping[str, str] = {}  # the error of each folder whose value does not fit its key's type
     listed: Set[str] = frozenset()  # the names of all files that are there, selected or not
     doubtful: Set[str] = frozenset()  # folders whose missing files may only have been compacted
-    copied: Set[str] = frozenset()  # files with history whose new versions may only come from a copy
+    copied: Set[str] = frozenset()  # files whose new versions may only come from a copy
     has_media: bool = False  # its tables have a column of media
     warning: str = ""  # rows may be missing
 

@@ -86,8 +86,10 @@ def _traced(
 
 
 def _adds_rows(entries: Sequence[LogEntry]) -> bool:
+    """Whether the newest rows are another program's. A run commits only after such are gone."""
     writes = (move for entry in entries if entry.operation not in ("DELETE", "RESTORE") for move in entry.moves)
-    return any(not RUN_TAG.search(file.path) for move in writes if move.changes_data for file in move.added)
+    newest = next((file for move in writes if move.changes_data for file in move.added), None)
+    return newest is not None and not RUN_TAG.search(newest.path)
 
 
 def as_in(table: OutputTable, last: Manifest) -> Manifest:
@@ -112,8 +114,8 @@ def check_unchanged(run: Run, table: OutputTable, manifest: Manifest | None, adv
         return
     if not table.is_as_left and (manifest is None or manifest.restored_to != table.state):
         raise InvalidArgument(
-            f"another program has changed the rows or columns of the Delta table {spec.output}, as DELETE and UPDATE "
-            f"do, and a run would undo that: {advice}"
+            f"another program has changed the rows or columns of the Delta table {spec.output}, and a run would "
+            f"undo that: {advice}"
         )
     recorded = {part.name for part in (*manifest.parts, *manifest.retired)} if manifest else set()
     if (unknown := table.parts - recorded) and (spec.keep_history or not spec.delete or spec.where):

@@ -76,9 +76,8 @@ async def select_plain(run: Run, listing: Listing, manifest: Manifest | None) ->
 async def _plain_inputs(run: Run, listing: Listing, last: Manifest | None) -> Inputs:
     inputs = await select_plain(run, listing, last)
     if last is not None and run.spec.keep_history:
-        model = model_name(run)
-        history = (file for part in last.parts if part.state == "done" and part.model != model for file in part.inputs)
-        inputs = inputs._replace(copied=await run.runs.offload(partial(probably_copied, history, listing.files)))
+        copied = await run.runs.offload(partial(probably_copied, last, model_name(run), listing.files))
+        inputs = inputs._replace(copied=copied)
     if inputs.kind == "parquet" and (table := await delta_table_above(run.store, run.spec.input)):
         warning = f"the input is inside the Delta table {table}, and may hold deleted rows: {DELTA_ADVICE}"
         return inputs._replace(note=join_notes(inputs.note, warning))
