@@ -127,7 +127,8 @@ def _sample(lines: Sequence[str], separator: str, *, at_eof: bool) -> _Sample:
     if _has_backslashes(lines):
         undecided = usual.escapes().undecided_from(lines, at_eof=at_eof)
         if undecided is None:
-            has_quoted_cells = any('"' in line.replace('\\"', "") for line in lines if '\\"' in line)
+            body = lines if '\\"' in lines[0] else lines[1:]  # some writers quote only the header
+            has_quoted_cells = any('"' in line.replace('\\"', "") for line in body)
             candidates.insert(0, (lines, replace(usual, backslash=True, has_quoted_cells=has_quoted_cells)))
         elif undecided < len(lines):  # as one open cell, the rest would show nothing of the table
             candidates.insert(0, ([*lines[:undecided], *map(doubled, lines[undecided:])], usual))

@@ -13,6 +13,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum, auto
 from itertools import islice, takewhile
+from statistics import multimode
 from typing import Final, NamedTuple
 
 from idunno.inputs.common.rows import MEMBER_BYTES_MAX
@@ -129,10 +130,13 @@ class Escapes:
         return len(lines)
 
     def _width_of(self, lines: Iterable[str]) -> int:
-        """Of the table, by its lines before the first quotation mark; 0 if they do not show it."""
-        plain = takewhile(lambda line: '"' not in line, lines)
-        widths = {line.count(self._separator) + 1 for line in plain if self._separator in line}
-        return widths.pop() if len(widths) == 1 else 0
+        """The usual width of the records before the first escape; 0 if they do not show one."""
+        records = self._reader(takewhile(lambda line: '\\"' not in line, lines))
+        try:
+            widths = multimode(len(record) for record in records if len(record) > 1)
+        except csv.Error:
+            return 0
+        return widths[0] if len(widths) == 1 else 0
 
     @staticmethod
     def requoted(record: str) -> str:

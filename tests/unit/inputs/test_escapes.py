@@ -117,6 +117,16 @@ def test_a_late_unquoted_cell_of_spark_may_end_in_a_backslash(tmp_path, step):
     assert read(tmp_path / "t", with_stray_mark)[-3:] == ['5" disk', *texts[-2:]]
 
 
+def test_an_escape_on_an_inner_line_shows_quoted_cells(tmp_path):
+    texts = ['Dear all\nsay "hi" twice\nbye', *["plain"] * 1_100, "C:\\tmp\\", "next"]
+    assert read(tmp_path / "t", spark([("id", "text"), *enumerate(texts)])) == texts
+
+
+def test_a_quoted_header_does_not_hide_the_samples_width(tmp_path):
+    texts = ["plain", '27"\nblack', "C:\\a, b"]
+    assert read(tmp_path / "t", '"id","text","k"\n' + spark([(1, text, 7) for text in texts])) == texts
+
+
 def test_a_writer_that_quotes_nothing_escapes_separators_and_line_breaks(tmp_path):
     texts = ['say "hi"', *["plain"] * 1_100, "a,b", "two\nlines", "last"]
     settings = {"quoting": csv.QUOTE_NONE, "escapechar": "\\"}
