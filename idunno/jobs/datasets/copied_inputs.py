@@ -48,8 +48,8 @@ def _has_truncated_time(file: Entry, scored: Entry) -> bool:
 
 
 def probably_copied(last: Manifest, model: str, listed: Iterable[Entry]) -> set[str]:
-    """The inputs that have a new version and their old size, if nearly all do, or nearly all that
-    another model than this one has scored."""
+    """The inputs that have a new version and their old size, if the whole input looks like a copy,
+    or the files that other models have scored do."""
     files = {file.name: file for file in listed}
     done = [part for part in last.parts if part.state == "done"]
     return _copied_inputs(done, files) | _copied_inputs([part for part in done if part.model != model], files)

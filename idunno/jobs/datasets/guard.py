@@ -111,7 +111,7 @@ class Guard:
         """Why the input's results would be lost; "" if they are made again, or may go."""
         if file.name in self._files:
             if file.name in self._inputs.copied and self._is_history(part):
-                return "their files have new times but the same sizes (a copy that keeps the times would continue)"
+                return "their files have new times but the same sizes (copy them with their times, as rsync -a does)"
             must_stay = self._files[file.name] == file and self._is_history(part) and file.name not in self._partial
         else:
             must_stay = not self._spec.delete or not self._selection.reaches(part)

@@ -86,10 +86,17 @@ def _traced(
 
 
 def _adds_rows(entries: Sequence[LogEntry]) -> bool:
-    """Whether the newest rows are another program's. A run commits only after such are gone."""
-    writes = (move for entry in entries if entry.operation not in ("DELETE", "RESTORE") for move in entry.moves)
-    newest = next((file for move in writes if move.changes_data for file in move.added), None)
-    return newest is not None and not RUN_TAG.search(newest.path)
+    """Whether another program has written or restored its rows since a run last added parts.
+    `entries`: the newest first."""
+    for entry in entries:
+        added = [file for move in entry.moves if move.changes_data for file in move.added]
+        if not added or entry.operation == "DELETE":
+            continue
+        if not all(RUN_TAG.search(file.path) for file in added):
+            return True
+        if entry.operation != "RESTORE":
+            return False
+    return False
 
 
 def as_in(table: OutputTable, last: Manifest) -> Manifest:

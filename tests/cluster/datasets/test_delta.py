@@ -209,9 +209,12 @@ def test_commits_of_other_programs_are_never_undone_unasked(lake):
     assert lake.run(format="delta").scored == 0
     write_deltalake(lake.output, query(lake.output)[:1], mode="append")
     assert not any(advice in refusal(lake, format="delta") for advice in ("--all", "RESTORE"))
+    appended = DeltaTable(lake.output).version()
     lake.run(format="delta", all=True)
     DeltaTable(lake.output).delete("y = 2")
     assert "RESTORE" in refusal(lake, format="delta")
+    DeltaTable(lake.output).restore(appended)
+    assert not any(advice in refusal(lake, format="delta") for advice in ("--all", "RESTORE"))
     DeltaTable(lake.output).alter.add_constraint({"small": "y < 9"})
     assert "small" in refusal(lake, format="delta", all=True)
 
