@@ -43,6 +43,7 @@ from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References, model_blocks
+from idunno.coordinator.state_machine.state.configs import ConfigTable
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
@@ -159,7 +160,7 @@ class ClusterStateMachine(MachineState):
             snapshots.FORMAT, self.roster.machine_version, self.index, self.now_ms, self.leaps, self.void_from_ms
         )
         parts = (self.roster, self.namespace, self.registry, self.applications, self.ledger, self.recent)
-        rows = [part.capture() for part in (*parts, self.shares, self.audit, self.secrets)]
+        rows = [part.capture() for part in (*parts, self.shares, self.audit, self.secrets, self.configs)]
         return snapshots.encode(head, chain.from_iterable(rows), seen)
 
     @classmethod
@@ -184,6 +185,7 @@ class ClusterStateMachine(MachineState):
         machine.shares = Shares(reader.rows["share"])
         machine.audit = AuditLog(reader.rows["audit"])
         machine.secrets = SecretTable(reader.rows["secret"])
+        machine.configs = ConfigTable(reader.rows["config"])
         machine.references = machine.recount()
         return machine
 

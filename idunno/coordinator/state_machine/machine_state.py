@@ -14,6 +14,7 @@ from idunno.coordinator.state_machine.schema.records import Block, ModelRecord, 
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References
+from idunno.coordinator.state_machine.state.configs import ConfigTable
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -55,6 +56,7 @@ class MachineState:
         self.ledger = Ledger()
         self.shares = Shares()
         self.secrets = SecretTable()
+        self.configs = ConfigTable()
         self.audit = AuditLog()
         self.references = References()
         self.recent = RecentRequests()

@@ -40,6 +40,7 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import PAGE_WEIGHT, Row
 from idunno.coordinator.state_machine.state.audit_log import AuditRecord
+from idunno.coordinator.state_machine.state.configs import ConfigRecord
 from idunno.coordinator.state_machine.state.job_tasks import JobState
 from idunno.coordinator.state_machine.state.leaps import Leaps
 from idunno.coordinator.state_machine.state.ledger import LedgerState
@@ -104,6 +105,7 @@ KINDS: Final[dict[str, type[Any]]] = {
     "share": ShareRecord,
     "audit": AuditRecord,
     "secret": SecretRecord,
+    "config": ConfigRecord,
     "end": End,
 }
 _DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[row]) for kind, row in KINDS.items()}  # type: ignore[valid-type]
