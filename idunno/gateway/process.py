@@ -162,7 +162,7 @@ class Process:
 
     def _stats(self, message: GetStats) -> ControlResponse:
         if message.health:
-            return ControlResponse(message.id, failing=self.service.health.check())
+            return ControlResponse(message.id, failing=self.service.failing())
         self.service.kept.flush()  # the node has these once it has the response
         if message.counts:
             return ControlResponse(message.id, counts=self.service.all_counts())

@@ -196,6 +196,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     own_defaults: bool = False  # its libraries do not prefer lent packages; False: stored by a release where they did
     threads: int = 0  # for a web app's handlers, from model.toml; 0: as its command says
     differences: tuple[str, ...] = ()  # what a web app's project declares, and idunno does not apply
+    path_words: tuple[str, ...] = ()  # of the paths in a web app's sources; its routes are named by them
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -19,13 +19,17 @@ PER_KIND_MAX: Final = 100
 ERROR_CHARACTERS_MAX: Final = 500
 
 
-def failing_model(model: str, version: int, cause: str, node: str) -> Attention:
+def failing_model(
+    model: str, version: int, cause: str, node: str, route: str = "", *, is_urgent: bool = True
+) -> Attention:
+    target = f"{route} of version {version}" if route else f"version {version}"
     why = (
-        f"Most requests to version {version} fail, as {node} sees it: {cause}. "
+        f"Most requests to {target} fail, as {node} sees it: {cause}. "
         f"`idunno restart {model}` or `idunno rollback {model}` may help."
     )
     command = f"idunno logs --model {model}"
-    return Attention("now", f"{model} fails its requests", why, command, model=model, kind="model-failing")
+    level = "now" if is_urgent else "soon"
+    return Attention(level, f"{model} fails its requests", why, command, model=model, kind="model-failing")
 
 
 def failed_setup(model: str, version: int, error: str, node: str) -> Attention:
@@ -69,12 +73,14 @@ def silent_gateway(node: str) -> Attention:
 
 
 def merged(entries: Iterable[Attention]) -> list[Attention]:
-    """The first entry for each problem, up to PER_KIND_MAX of a kind."""
+    """The first of the most urgent entries for each problem, up to PER_KIND_MAX of a kind."""
     found, counts = dict[str, Attention](), Counter[str]()
     for entry in entries:
         if entry.key not in found and counts[entry.kind] < PER_KIND_MAX:
             found[entry.key] = entry
             counts[entry.kind] += 1
+        elif entry.key in found and (found[entry.key].level, entry.level) == ("soon", "now"):
+            found[entry.key] = entry
     return list(found.values())
 
 

@@ -28,7 +28,7 @@ from idunno.gateway.applications.core.runs import INVALID_ERRORS, ApplicationRes
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, Timer, check_api, serves
-from idunno.gateway.inference.core.health import UNAVAILABLE, ModelHealth
+from idunno.gateway.inference.core.health import UNAVAILABLE, FailingVersion, ModelHealth, stuck_breaker
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import (
@@ -42,6 +42,7 @@ from idunno.gateway.inference.core.request import (
     RoundTrip,
     deadline_s,
 )
+from idunno.gateway.inference.core.route_table import RouteTable
 from idunno.gateway.inference.core.stats import Counts, RequestStats
 from idunno.ipc.inference import Step
 from idunno.models.openai import PREDICT
@@ -66,7 +67,7 @@ class ModelEndpoint:
 
     __slots__ = (
         *("breaker", "codecs", "crowding", "deadline_s", "last_trip", "name", "others", "packer", "plan", "route"),
-        *("is_stepwise", "stats", "unbundled_until"),
+        *("is_stepwise", "route_table", "stats", "unbundled_until"),
     )
 
     def __init__(self, route: ModelRoute, stats: RequestStats, breaker: Breaker, plan: Plan | None = None) -> None:
@@ -74,6 +75,7 @@ class ModelEndpoint:
         self.name = msgspec.json.encode(route.model)
         self.plan, self.deadline_s = plan, deadline_s([route])
         self.packer = packer(route) if plan is None else None  # each version has its own signature
+        self.route_table = RouteTable()
         self.codecs = _Codecs(route)
         self.is_stepwise = route.is_stepwise
         self.others = {other.version: ModelEndpoint(other, stats, Breaker()) for other in route.others}
@@ -221,13 +223,23 @@ class InferenceService:
         breaker = old.breaker if old is not None and is_same else Breaker()
         stats = RequestStats() if old is None else old.stats
         new = self._models[model] = ModelEndpoint(route, stats, breaker, self.applications.rollout(model))
+        if old is not None:
+            new.route_table = old.route_table
         _drop_stale(self._models, self.backend.routes)
         return new
 
     def counts(self) -> list[Counts]:
         """The statistics of all models."""
-        routes, load = self.backend.routes, self.backend.load
-        return [Counts(model, one.version, self.endpoint(model).stats, *load(model)) for model, one in routes.items()]
+        return [self._counts_of(model) for model in self.backend.routes]
+
+    def failing(self) -> list[FailingVersion]:
+        """The versions and routes that fail here. Call it every few seconds."""
+        found = self.health.check()
+        locked = [model for model, one in self._models.items() if one.breaker.is_open and model in self.backend.routes]
+        for endpoint in map(self.endpoint, locked):
+            if stuck := stuck_breaker(endpoint.route, endpoint.breaker, self.clock()):
+                found.append(stuck)
+        return found
 
     def all_counts(self) -> list[Counts]:
         """The statistics of all models, and of the applications that have had a request."""
@@ -246,6 +258,11 @@ class InferenceService:
         """Raises NotReady until the node has reported all models."""
         if not self.backend.is_caught_up:
             raise NotReady(CATCHING_UP)
+
+    def _counts_of(self, model: str) -> Counts:
+        endpoint = self.endpoint(model)
+        routes = endpoint.route_table.rows(self.health.failing_routes(model))
+        return Counts(model, endpoint.route.version, endpoint.stats, *self.backend.load(model), routes)
 
     def _on_recovered(self, model: str) -> None:
         self.backend.forget_poison(model)

@@ -2,7 +2,7 @@
 #
 # Rule 1: it bypasses applications, the cache and the circuit breaker. An app has many routes, and
 #         one that fails or hangs must not lock callers out of the others.
-# Rule 2: a status of 500 or more counts as a failure, and is passed on like any other.
+# Rule 2: a status of 500 or more counts as a fault of its route, and is passed on like any other.
 # Rule 3: only a row of the declared route is tracked and shadowed, without its headers. For a
 #         rollout's rule it fails from 400 on, as a row that a model rejects.
 from __future__ import annotations
@@ -12,22 +12,37 @@ import msgspec
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
-from idunno.gateway.inference.core.health import RAISES, UNAVAILABLE
-from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.core.health import RAISES, UNAVAILABLE, WHOLE_APP
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.core.web_calls import WebResponse as WebResponse
 from idunno.gateway.inference.service import ClientRequest
-from idunno.models.hosted.web import WEB, Headers, WebRequest, is_row, output_of
+from idunno.models.hosted.routes import ROWS, Route, RouteNames
+from idunno.models.hosted.web import WEB, Headers, WebRequest, is_declared, is_row, output_of
 from idunno.scheduler.api.applications import VariantStats
+
+
+def _route_names(route: ModelRoute) -> RouteNames:
+    signatures = [one.signature for one in (route, *route.others) if one.signature is not None]
+    words = [word for one in signatures for word in one.path_words]
+    return RouteNames(words, signatures[0].route if signatures else "")
 
 
 class WebClientRequest(ClientRequest):
     """Its content is a Body. A whole response goes to `respond` as a WebResponse. Any other goes to
     `send_head` and `send_chunk`, and then ends with `respond` or `refuse`."""
 
-    __slots__ = ("_app_status", "_web_head")
+    __slots__ = ("_app_status", "_is_unserved", "_web_head")
 
     trips_breaker = False
+
+    @property
+    def health_route(self) -> Route:
+        version = self.endpoint.route.of(self.version)
+        signature = None if version is None else version.signature
+        if signature is not None and is_declared(self._web_head, signature.route):
+            return ROWS
+        return WHOLE_APP if self._is_unserved else self._route(exists=True)
 
     def send_head(self, status: int, headers: Headers) -> None:
         raise NotImplementedError
@@ -36,7 +51,7 @@ class WebClientRequest(ClientRequest):
         """The outcome may come before this returns."""
         if (rollout := self.endpoint.plan) is not None:
             self.version = self.service.applications.next_version(rollout, lambda one: one.kind == WEB)
-        self._web_head = head
+        self._web_head, self._is_unserved = head, False
         self.operation = call = WebCall(self.service.calls, self, head, self._begin)
         call.start()
 
@@ -45,6 +60,7 @@ class WebClientRequest(ClientRequest):
         status, order = outputs.status if isinstance(outputs, WebResponse) else self._app_status, history.next_number()
         self.number, self.operation = self.number or order, None
         self.respond(outputs)
+        endpoint.route_table.add(self._route(exists=not 400 <= status < 500), status, now - self.started)
         if status < 500:
             endpoint.stats.add(1, self.started, now, self.trip)
             if status < 400:
@@ -67,7 +83,15 @@ class WebClientRequest(ClientRequest):
     def failed(self, error: IdunnoError) -> None:
         if self.endpoint.plan is not None:
             self.service.applications.record(self.endpoint.plan, self.version, None)
+        self._is_unserved = self.trip is None and not isinstance(error, ModelFailed)
+        status = 502 if isinstance(error, ModelFailed) else error.http_status
+        route = self._route(exists=not self._is_unserved)
+        self.endpoint.route_table.add(route, status, self.service.clock() - self.started)
         super().failed(error)
+
+    def _route(self, *, exists: bool) -> Route:
+        names: RouteNames = self.endpoint.codecs[_route_names]
+        return names.of(self._web_head, exists=exists)
 
     def _count_success(self, version: int, seconds: float) -> None:
         health = self.service.health
@@ -79,8 +103,8 @@ class WebClientRequest(ClientRequest):
         """Many apps answer a bad row with 500. Only on the declared route can a probe tell."""
         health = self.service.health
         cause = RAISES if health.can_probe(self) and self._row_for(version) is not None else UNAVAILABLE
-        is_fault = health.failed(self, ModelFailed(), seconds, self.caller, cause)
-        self.endpoint.stats.add_failure(seconds, ModelFailed.code, is_fault=is_fault)
+        health.failed(self, ModelFailed(), seconds, self.caller, cause)
+        self.endpoint.stats.add_failure(seconds, ModelFailed.code, is_fault=True)
 
     def _begin(self, first: WebResponse) -> None:
         self.has_streamed, self.number, self._app_status = True, self.service.history.next_number(), first.status

@@ -37,6 +37,7 @@ from idunno.runner.interface.signature import metadata_files, validate_labels
 from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.signatures.endpoints import with_endpoints
 from idunno.runner.signatures.example import example_of
+from idunno.runner.signatures.path_words import path_words
 
 
 def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature:
@@ -51,6 +52,7 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
         source=predictor.source or setup.source,
         validated=tuple(predictor.validated),
         route=predictor.route,
+        path_words=path_words(setup.folder) if kind == WEB else (),
     )
     signature = with_endpoints(signature, predictor.handlers, setup.watchdog, may_probe=not setup.has_effects)
     signature = _with_databases(signature, setup.folder)

@@ -57,7 +57,10 @@ class OwnReport:
     def current(self) -> Report:
         name, failures, awaited = self.name, self._proofs.failures(), []
         problems = [
-            *(core.failing_model(one.model, one.version, one.cause, name) for one in self._failing),
+            *(
+                core.failing_model(one.model, one.version, one.cause, name, one.route, is_urgent=one.is_urgent)
+                for one in self._failing
+            ),
             *(core.failed_setup(*key, without_lines(failure.error), name) for key, failure in failures.items()),
             *self._certificate,
         ]

@@ -27,11 +27,16 @@ class BreakerOpen(NotReady):
 class Breaker:
     """The circuit breaker of one model version on this node."""
 
-    __slots__ = ("_failures", "_has_worked", "_open_until", "_pause_s", "_reason")
+    __slots__ = ("_failures", "_has_worked", "_open_until", "_pause_s", "_reason", "failed_at", "opened_at")
 
     def __init__(self) -> None:
         self._failures, self._pause_s, self._open_until, self._reason = 0, PAUSE_S, 0.0, ""
         self._has_worked = False
+        self.opened_at = self.failed_at = 0.0
+
+    @property
+    def is_open(self) -> bool:
+        return self._failures >= FAILURES
 
     def check(self, model: str, now: float) -> None:
         """Raises NotReady while the breaker is open."""
@@ -59,7 +64,10 @@ class Breaker:
         else:
             return False
         self._failures += 1
-        if self._failures > FAILURES:
+        self.failed_at = now
+        if self._failures == FAILURES:
+            self.opened_at = now
+        elif self._failures > FAILURES:
             self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
         self._open_until = now + self._pause_s
-        return self._failures >= FAILURES
+        return self.is_open

@@ -5,6 +5,7 @@
 #         the model has answered before. It is sent only while most requests fail.
 # Rule 2: a request that may have effects is never sent again. Then faults alone decide.
 # Rule 3: a cause is one of a few fixed texts, since an error may quote a row.
+# Rule 4: evidence is kept by route. Only a success of that route, or its probe, takes any away.
 from __future__ import annotations
 
 import math
@@ -14,7 +15,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from idunno.base.errors import Cancelled, DeadlineExceeded, Exhausted, IdunnoError, ModelFailed
-from idunno.gateway.inference.core.breaker import FAILURES, SLOW_S, BreakerOpen
+from idunno.gateway.inference.core.breaker import FAILURES, SLOW_S, Breaker, BreakerOpen
 from idunno.gateway.inference.core.request import (
     Backend,
     Body,
@@ -25,6 +26,8 @@ from idunno.gateway.inference.core.request import (
     PackedRows,
     parts_of,
 )
+from idunno.gateway.inference.core.route_table import ROUTES_MAX
+from idunno.models.hosted.routes import ROWS, Route
 
 EXCESS: Final = 3
 """So many more failures than successes are no accident."""
@@ -35,6 +38,8 @@ CALM_S: Final = 3.0
 """A success this long after the last failure shows that the failures are over."""
 QUIET_S: Final = 600.0
 """Failures that no probe confirms are forgotten after this time."""
+OPEN_S: Final = 20.0
+"""A circuit breaker that is open for so long has let several requests through, if any came."""
 SAMPLE_BYTES_MAX: Final = 4 * 1024 * 1024
 SAMPLES_BYTES_MAX: Final = 32 * 1024 * 1024
 
@@ -42,6 +47,10 @@ RAISES: Final = "its code raises an error"
 DIES: Final = "its process crashes, or is stopped at its timeout"
 HANGS: Final = "it does not respond in time"
 UNAVAILABLE: Final = "it is unavailable, or responds with a server error"
+LOCKED: Final = "its circuit breaker stays open, because no request succeeds"
+
+WHOLE_APP: Final = Route("", "", 1)
+"""Stands for the requests that have not reached a web app. Any response shows that it is back."""
 
 
 class FailingVersion(msgspec.Struct, frozen=True):
@@ -50,6 +59,16 @@ class FailingVersion(msgspec.Struct, frozen=True):
     model: str
     version: int
     cause: str
+    route: str = ""  # of a web app, with its method
+    is_urgent: bool = True
+
+
+class _Key(NamedTuple):
+    """What a piece of evidence is about."""
+
+    model: str
+    version: int
+    route: Route
 
 
 class _Sample(NamedTuple):
@@ -64,7 +83,7 @@ class _Sample(NamedTuple):
 
 
 class _Evidence(msgspec.Struct):
-    """The recent failures of a version. Each success takes one from both counts."""
+    """The recent failures of a route. Each success takes one from both counts."""
 
     began_at: float
     failures: int = 0
@@ -97,12 +116,24 @@ def _is_fault(cause: str, error: IdunnoError, seconds: float) -> bool:
     return seconds >= SLOW_S if cause == HANGS else bool(cause)
 
 
+def stuck_breaker(route: ModelRoute, breaker: Breaker, now: float) -> FailingVersion | None:
+    """The problem of a breaker that stays open. It is urgent if requests have gone on failing."""
+    if not breaker.is_open or route.is_unloaded or route.state != "deployed":
+        return None
+    stuck_at = breaker.opened_at + OPEN_S
+    if breaker.failed_at < stuck_at and now < breaker.failed_at + OPEN_S:  # it is too early to tell
+        return None
+    if now >= breaker.failed_at + QUIET_S:
+        return None
+    return FailingVersion(route.model, route.version, LOCKED, is_urgent=breaker.failed_at >= stuck_at)
+
+
 class ModelHealth:
     """The health of all versions. `on_recovered` gets the name of a model that works again."""
 
     def __init__(self, backend: Backend, clock: Callable[[], float], on_recovered: Callable[[str], None]) -> None:
         self._backend, self._clock, self._on_recovered = backend, clock, on_recovered
-        self._evidence: dict[tuple[str, int], _Evidence] = {}
+        self._evidence: dict[_Key, _Evidence] = {}
         self._samples: dict[str, _Sample] = {}  # the oldest first
         self._sample_bytes = 0
         self.sampled: set[str] = set()  # the models whose sample is newer than the last check
@@ -111,11 +142,9 @@ class ModelHealth:
         """Count a response. `is_plain`: it has no row errors, and is no stream or other API."""
         if request.trip is None and is_plain:  # it came from the cache
             return
-        if self._evidence and (evidence := self._evidence.get((request.model, version))) is not None:
-            count = evidence.failures if self._clock() >= evidence.failed_at + CALM_S else request.count
-            evidence.failures -= count
-            evidence.faults -= count
-            evidence.callers.clear()
+        if self._evidence:
+            self._credit(request, version, request.health_route)
+            self._credit(request, version, WHOLE_APP)
         if is_plain and request.model not in self.sampled and isinstance(request.content, Body | PackedRows):
             self.keep(request.model, request.content, request.values, seconds)
 
@@ -130,7 +159,7 @@ class ModelHealth:
         if route.state != "deployed":  # the registry shows why
             return is_fault
         now = self._clock()
-        evidence = self._evidence.setdefault((route.model, route.version), _Evidence(now))
+        evidence = self._evidence_for(_Key(route.model, route.version, request.health_route), now)
         if isinstance(error, BreakerOpen):  # it stands for the failures before it
             cause, is_fault = evidence.cause, evidence.faults > 0
         elif caller and len(evidence.callers) < EXCESS:
@@ -156,7 +185,7 @@ class ModelHealth:
                 self._drop_sample(next(iter(self._samples)))
 
     def can_probe(self, request: InferenceRequest) -> bool:
-        return self._sample_for(request.model, request.version) is not None
+        return self._sample_for(_Key(request.model, request.version, request.health_route)) is not None
 
     def abandoned(self, request: InferenceRequest, seconds: float) -> None:
         """Count a request whose client has left. Clients with short timeouts see a hang only so."""
@@ -169,7 +198,14 @@ class ModelHealth:
             self._drop_sample(model)
         for key, evidence in list(self._evidence.items()):
             self._judge(key, evidence)
-        return [FailingVersion(*key, one.cause) for key, one in self._evidence.items() if one.is_failing]
+        return [
+            FailingVersion(key.model, key.version, evidence.cause, str(self._named(key)))
+            for key, evidence in self._evidence.items()
+            if evidence.is_failing
+        ]
+
+    def failing_routes(self, model: str) -> set[Route]:
+        return {self._named(key) for key, one in self._evidence.items() if one.is_failing and key.model == model}
 
     def on_probed(self, probe: _Probe, error: IdunnoError | None) -> None:
         evidence, now = probe.evidence, self._clock()
@@ -186,16 +222,39 @@ class ModelHealth:
             evidence.has_probe_failed = False
             self._drop_sample(probe.model)
 
-    def _judge(self, key: tuple[str, int], evidence: _Evidence) -> None:
-        now, route, sample = self._clock(), self._route(*key), self._sample_for(*key)
+    def _credit(self, request: InferenceRequest, version: int, route: Route) -> None:
+        if (evidence := self._evidence.get(_Key(request.model, version, route))) is not None:
+            count = evidence.failures if self._clock() >= evidence.failed_at + CALM_S else request.count
+            evidence.failures -= count
+            evidence.faults -= count
+            evidence.callers.clear()
+
+    def _evidence_for(self, key: _Key, now: float) -> _Evidence:
+        """Among too many routes of a model, the one with the fewest failures makes room."""
+        if key not in self._evidence:
+            others = [one for one in self._evidence if one.model == key.model and one.route != ROWS]
+            if len(others) >= ROUTES_MAX:
+                del self._evidence[min(others, key=lambda one: self._evidence[one].failures)]
+            self._evidence[key] = _Evidence(now)
+        return self._evidence[key]
+
+    def _named(self, key: _Key) -> Route:
+        """The key's route, with an app's declared one in the place of ROWS."""
+        version = self._route(key.model, key.version)
+        if key.route == ROWS and version is not None and version.signature is not None and version.signature.route:
+            return Route("POST", version.signature.route.partition("?")[0])
+        return key.route
+
+    def _judge(self, key: _Key, evidence: _Evidence) -> None:
+        now, route, sample = self._clock(), self._route(key.model, key.version), self._sample_for(key)
         # A new version may rightly reject an old request, unless clients keep sending such ones.
-        is_certain = evidence.has_probe_failed and sample is not None and sample.version == key[1]
+        is_certain = evidence.has_probe_failed and sample is not None and sample.version == key.version
         is_confirmed = is_certain or (evidence.has_probe_failed and evidence.failures >= EXCESS)
         is_forgotten = now >= evidence.failed_at + QUIET_S and not is_certain
         if route is None or route.state != "deployed" or is_forgotten or evidence.failures <= 0:
             del self._evidence[key]
             if evidence.has_had_outage:
-                self._on_recovered(key[0])
+                self._on_recovered(key.model)
             return
         # With a bound, a few successes close the problem, however long it has lasted.
         evidence.failures, evidence.faults = min(evidence.failures, FAILURES), max(0, min(evidence.faults, FAILURES))
@@ -224,8 +283,10 @@ class ModelHealth:
         serving = self._backend.routes.get(model)
         return None if serving is None or serving.is_unloaded else serving.of(version)
 
-    def _sample_for(self, model: str, version: int) -> _Sample | None:
-        sample, route = self._samples.get(model), self._route(model, version)
+    def _sample_for(self, key: _Key) -> _Sample | None:
+        if key.route != ROWS:
+            return None
+        sample, route = self._samples.get(key.model), self._route(key.model, key.version)
         return sample if sample and route and route.may_replay and route.owner == sample.owner else None
 
     def _drop_sample(self, model: str) -> None:
@@ -240,10 +301,10 @@ class _Probe(InferenceRequest):
 
     is_probe = True
 
-    def __init__(
-        self, health: ModelHealth, key: tuple[str, int], sample: _Sample, evidence: _Evidence, deadline: float
-    ) -> None:
-        super().__init__(key[0], sample.content, client=health, deadline=deadline, version=key[1], values=sample.values)
+    def __init__(self, health: ModelHealth, key: _Key, sample: _Sample, evidence: _Evidence, deadline: float) -> None:
+        super().__init__(
+            key.model, sample.content, client=health, deadline=deadline, version=key.version, values=sample.values
+        )
         self._health, self.evidence = health, evidence
 
     def done(self, outputs: Outputs) -> None:

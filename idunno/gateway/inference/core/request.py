@@ -18,6 +18,7 @@ import msgspec
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
 from idunno.ipc.inference import BatchRequest, Offer, StreamRequest, WebStep
 from idunno.models import results
+from idunno.models.hosted.routes import ROWS, Route
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
@@ -214,6 +215,11 @@ class InferenceRequest:
         if isinstance(content, Relayed) and isinstance(content.batch, StreamRequest):
             return content.batch.offer
         return content.message.offer if isinstance(content, StreamStep) else None
+
+    @property
+    def health_route(self) -> Route:
+        """The route for whose health it counts (health.py)."""
+        return ROWS
 
     def done(self, outputs: Outputs) -> None:
         raise NotImplementedError

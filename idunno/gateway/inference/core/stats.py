@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.gateway.inference.core.request import RoundTrip
+from idunno.gateway.inference.core.route_table import RouteStats
 
 BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """The upper bounds of the latency histogram's buckets."""
@@ -74,3 +75,5 @@ class Counts(msgspec.Struct, frozen=True):
     stats: RequestStats = msgspec.field(name="figures")
     batches: int
     waiting: int
+    routes: list[RouteStats] = []
+    """Of a web app, the busiest first."""

@@ -225,3 +225,17 @@ def test_requests_that_reach_no_model_are_counted():
     assert world.ask("POST", "/v2/models/digits/infer", b"{")[0] == 400
     assert world.ask("POST", "/models/unknown", b"[1]")[0] == 404
     assert (world.models.endpoint("digits").stats.failed, world.site.errors) == (2, {400: 2, 404: 1})
+
+
+@pytest.mark.parametrize("goes_on", [True, False])
+def test_a_breaker_that_stays_open_is_a_problem_until_a_request_succeeds(goes_on):
+    gateway = Gateway()
+    gateway.fault = BAD_ROW_ERRORS[0]
+    for _ in range(40):
+        gateway.send()
+    assert gateway.service.failing() == []
+    gateway.watch(39, gateway.send if goes_on else lambda: None)
+    assert gateway.service.failing() == [health.FailingVersion("m", 1, health.LOCKED, is_urgent=goes_on)]
+    gateway.fault = None
+    gateway.watch(18, gateway.send)
+    assert gateway.service.failing() == []
