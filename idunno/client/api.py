@@ -14,36 +14,12 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import IdunnoError
-from idunno.client.admin.backups import Backups
-from idunno.client.admin.dumps import Dumps
-from idunno.client.admin.operations import Operations
-from idunno.client.admin.scheduling import SchedulerReports
 from idunno.client.connection.base import Deadline, log
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
 from idunno.client.declarations.steps import Change
-from idunno.client.files.files import Files
-from idunno.client.files.folders import Folders
-from idunno.client.jobs.jobs import Job, Jobs
-from idunno.client.jobs.retention import JobRetentions
-from idunno.client.serving.applications import Applications
-from idunno.client.serving.models import Models
-from idunno.client.serving.predictions import Predictions
-from idunno.client.serving.signatures import Signatures
-from idunno.features.accuracy.client.methods import Labels
-from idunno.features.audit.client import Audit
-from idunno.features.dashboard.client import Dashboard
-from idunno.features.doctor.client import Doctor
-from idunno.features.locations.client import Locations
-from idunno.features.model_logs.client import ModelLogs
-from idunno.features.network.client import Network
-from idunno.features.notify.client import Notifications
-from idunno.features.owners.client import Owners
-from idunno.features.schedules.client import Schedules
-from idunno.features.secrets.client.methods import Secrets
-from idunno.features.streams.client import Streams
-from idunno.features.tracing.client import Tracing
-from idunno.features.training.client import Trainings
+from idunno.client.groups import Client
+from idunno.client.jobs.jobs import Job
 
 CONNECT_S: Final = 10.0
 """The timeout for reaching the first node: enough for three silent endpoints and one that
@@ -55,34 +31,7 @@ MEMBERS_S: Final = 0.5
 __all__ = ["Cluster", "Job", "connect_async", "open_cluster"]
 
 
-class Cluster(
-    Files,
-    Folders,
-    Models,
-    SchedulerReports,
-    Signatures,
-    Applications,
-    Predictions,
-    Jobs,
-    JobRetentions,
-    Labels,
-    Trainings,
-    Streams,
-    Locations,
-    Secrets,
-    Schedules,
-    Owners,
-    Network,
-    Notifications,
-    Audit,
-    ModelLogs,
-    Operations,
-    Backups,
-    Dashboard,
-    Doctor,
-    Tracing,
-    Dumps,
-):
+class Cluster(Client):
     """A connection to a cluster that survives node failures, from `idunno.connect_async`.
 
     Use it with `async with`, or call `close` at the end.
@@ -123,11 +72,9 @@ class Cluster(
         >>> await cluster.export("cluster.toml")
         >>> await cluster.apply("cluster.toml", dry_run=True)
         """
-        from idunno.client.declarations import declarations
+        from idunno.client.declarations import applying
 
-        steps = await declarations.steps_to(
-            self, Path(path), prune=prune, keep_owner=keep_owner, told=told or log.warning
-        )
+        steps = await applying.steps_to(self, Path(path), prune=prune, keep_owner=keep_owner, told=told or log.warning)
         changes = [step.change for step in steps]
         if (agreed is None or agreed(changes)) and not dry_run:
             for step in steps:
@@ -146,9 +93,9 @@ class Cluster(
 
         >>> text = await cluster.export()
         """
-        from idunno.client.declarations import declarations
+        from idunno.client.declarations import exporting
 
-        return await declarations.export(self, path, models)
+        return await exporting.export(self, path, models)
 
     async def close(self) -> None:
         """Close the connection. `async with` does this automatically.

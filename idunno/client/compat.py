@@ -22,9 +22,10 @@ from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.jobs.pipeline import Pipeline
 from idunno.models import requirements
 from idunno.models.kinds import BUILT_IN, FoundModel
-from idunno.models.kinds.files import REQUIREMENTS, made_file, requirements_in
-from idunno.models.kinds.install_options import OPTIONS_SINCE, read_options
-from idunno.models.kinds.requirements import name_of
+from idunno.models.kinds.files import REQUIREMENTS, made_file
+from idunno.models.requirements.install_options import OPTIONS_SINCE
+from idunno.models.requirements.lines import name_of
+from idunno.models.requirements.stored import StoredRequirements
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     CHECK_UNDEPLOY,
@@ -107,26 +108,26 @@ async def with_installable_lock(client: Base, found: FoundModel) -> FoundModel:
     exact environment. So its cluster gets only the versions, as from a client of 0.5.0."""
     if not found.machine_version:  # then idunno has not written its requirements.txt
         return found
-    content = await asyncio.to_thread(requirements_in, found.files)
-    if (lock := read_options(content).lock) is None:
+    stored = await asyncio.to_thread(lambda: found.run_files.requirements)
+    if (lock := stored.options.lock) is None:
         return found
     with suppress(Incompatible):
         await client._check_upgraded(OPTIONS_SINCE, "a lock")
         return found
-    pins = made_file(REQUIREMENTS, await asyncio.to_thread(_only_versions, content))
+    pins = made_file(REQUIREMENTS, await asyncio.to_thread(_only_versions, stored))
     files = [pins if file.name == REQUIREMENTS else file for file in found.files]
     warning = f"the versions of {lock.name} are installed without its hashes: deploy again after `idunno upgrade`"
     return dataclasses.replace(found, files=files, warnings=[warning, *found.warnings])
 
 
-def _only_versions(content: bytes) -> bytes:
+def _only_versions(stored: StoredRequirements) -> bytes:
     """A private package keeps its hashes, which tell it from a namesake."""
-    private, lines = read_options(content).private, [requirements.read_mode(content)]
-    for line in requirements.read_requirements(content):
-        is_private = name_of(line.removeprefix(requirements.CONSTRAINT)) in private
+    lines = [stored.mode]
+    for line in stored.lines:
+        is_private = name_of(line.removeprefix(requirements.CONSTRAINT)) in stored.options.private
         lines.append(line if is_private else requirements.split_hashes(line)[0])
     text = "".join(f"{line}\n" for line in lines)
-    return requirements.with_preferences(text.encode(), requirements.read_preferences(content))
+    return requirements.with_preferences(text.encode(), stored.preferences)
 
 
 def lacks_kind(error: str, kind: str) -> str:

@@ -50,7 +50,7 @@ from idunno.client.files.folders import (
 from idunno.client.jobs.control import HasId as HasId
 from idunno.client.jobs.retention import Forgotten as Forgotten
 from idunno.client.serving.failures import Failure as Failure, FinishedJob as FinishedJob
-from idunno.client.serving.plans import DeployPlan as DeployPlan, plan_deploy as plan_deploy
+from idunno.client.deploy.dry_run import DeployPlan as DeployPlan, plan_deploy as plan_deploy
 from idunno.client.serving.predictions import Prediction as Prediction
 from idunno.client.serving.signatures import ModelSignature as ModelSignature
 from idunno.client.sync import Cluster as Cluster, Job as Job, connect as connect

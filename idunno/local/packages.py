@@ -8,23 +8,21 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-from idunno.models.kinds.requirements import name_of
+from idunno.models.kinds.run_files import RunFiles
 from idunno.models.requirements import (
     CONSTRAINT,
-    NAME,
     NO_DEPS,
     WHEELS,
     applies,
-    read_requirements,
     split_hashes,
     wheel_of,
 )
+from idunno.models.requirements.lines import name_of
 
 
 def differences(folder: Path) -> str:
     """What is missing, or has another release; "" if nothing. Raises InvalidArgument."""
-    path = folder / NAME
-    lines = read_requirements(path.read_bytes()) if path.is_file() else []
+    lines = RunFiles.in_folder(folder).requirements.lines
     return "; ".join(dict.fromkeys(_differences([line for line in lines if line != NO_DEPS and applies(line)])))
 
 

@@ -18,10 +18,10 @@ from idunno.models import model_toml
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import entry_of, import_object, kind, models_in_use, settings_of
-from idunno.models.kinds.install_options import python_warnings
 from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.launch import Start, launch_of
 from idunno.models.kinds.usage import files_below
+from idunno.models.requirements.install_options import python_warnings
 from idunno.models.signature import Signature
 from idunno.models.starts import pythons
 from idunno.runner import old_pickles, relaxed

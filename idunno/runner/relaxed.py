@@ -7,17 +7,19 @@ from pathlib import Path
 
 from idunno.base.text import some_of
 from idunno.models import requirements
-from idunno.models.kinds.install_options import Lock, read_options
-from idunno.models.kinds.requirements import name_of
+from idunno.models.kinds.run_files import RunFiles
 from idunno.models.requirements import BUILD, CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
+from idunno.models.requirements.install_options import Lock
+from idunno.models.requirements.lines import name_of
+from idunno.models.requirements.stored import StoredRequirements
 
 
 def mode(folder: Path) -> str:
-    return requirements.read_mode(_content(folder))
+    return _stored(folder).mode
 
 
 def lock_of(folder: Path) -> Lock | None:
-    return read_options(_content(folder)).lock
+    return _stored(folder).options.lock
 
 
 def changes(folder: Path) -> Iterator[str]:
@@ -58,18 +60,18 @@ def _added_to_lock(folder: Path) -> list[str]:
         return []
     from importlib.metadata import distributions
 
-    content = _content(folder)
-    listed = set(map(name_of, requirements.applying(requirements.read_requirements(content))))
+    stored = _stored(folder)
+    listed = set(map(name_of, requirements.applying(stored.lines)))
     needed: set[str] = set()
-    for name in listed - set(read_options(content).added):
+    for name in listed - set(stored.options.added):
         if package := next(iter(distributions(name=name)), None):
             needed.update(map(name_of, requirements.applying(package.requires or ())))
     unlocked = needed - listed - {"pip", "setuptools", "wheel"}  # old releases of Pipenv never lock these
     return sorted(name for name in unlocked if any(distributions(name=name)))
 
 
-def _content(folder: Path) -> bytes:
-    return file.read_bytes() if (file := folder / requirements.NAME).is_file() else b""
+def _stored(folder: Path) -> StoredRequirements:
+    return RunFiles.in_folder(folder).requirements
 
 
 def _unmet(folder: Path) -> dict[str, str]:
@@ -80,7 +82,7 @@ def _unmet(folder: Path) -> dict[str, str]:
 
     from packaging.requirements import Requirement
 
-    found, lines = {}, requirements.applying(requirements.read_requirements(_content(folder)), RELAX)
+    found, lines = {}, requirements.applying(_stored(folder).lines, RELAX)
     if lines and NO_DEPS not in lines:  # a dependency may be left out too
         needed = {name_of(line) for one in distributions() for line in requirements.applying(one.requires or ())}
         lines += sorted(needed - {name_of(line.removeprefix(CONSTRAINT)) for line in lines} - {"idunno"})

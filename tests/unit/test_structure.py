@@ -17,6 +17,7 @@ import idunno
 from idunno.client.api import Cluster
 from idunno.client.connection.base import Base
 from idunno.client.files.files import Files
+from idunno.client.groups import Client
 from idunno.features import MOVED
 from idunno.jobs.pipeline import Pipeline
 from idunno.sdfs.client.file_calls import FileCalls
@@ -200,9 +201,17 @@ def test_folders_import_each_other_in_one_direction() -> None:
     assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the cycle
 
 
+@pytest.mark.parametrize("folders", [("cli",), ("client/deploy", "client/declarations", "client/api.py"), ("models",)])
+def test_the_modules_of_commands_and_deploys_form_no_cycle(folders: tuple[str, ...]) -> None:
+    """Imports in functions count, and so do those for types."""
+    paths = [path for path in TOP.rglob("*.py") if any(path.is_relative_to(TOP / folder) for folder in folders)]
+    needs = {module_of(path): imports(path) for path in paths}
+    assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the cycle
+
+
 def test_the_groups_of_the_client_extend_its_base_and_do_not_use_each_other() -> None:
-    groups = Cluster.__bases__
-    assert Cluster.__mro__ == (Cluster, *groups, Base, FileCalls, object)
+    groups = Client.__bases__
+    assert Cluster.__mro__ == (Cluster, Client, *groups, Base, FileCalls, object)
     for group in groups:
         assert group.__bases__ == ((Base, FileCalls) if group is Files else (Base,))
     names = Counter(name for group in groups for name in vars(group) if not name.startswith("__"))

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.base.text import some_of
-from idunno.cli.commands.models import show_deployed
 from idunno.cli.common import owners, render
+from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, repeated, settings, stated
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
@@ -226,7 +226,7 @@ def export(file: str | None, models: str | None) -> None:
     drift references."""
     import tomllib
 
-    from idunno.client.serving.omissions import BROKEN, OMITTED, RENUMBERED
+    from idunno.client.declarations.omissions import BROKEN, OMITTED, RENUMBERED
 
     if file is not None:
         protect_inputs(Path(file))
@@ -260,7 +260,7 @@ def _stages(application: Application) -> str:
 
 def _settings(application: Application) -> str:
     from idunno.base.toml_writer import toml_value
-    from idunno.client.serving.cluster_file import application_fields
+    from idunno.client.declarations.cluster_file import application_fields
 
     if application.trial:
         return "rollout"

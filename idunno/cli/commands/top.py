@@ -26,7 +26,7 @@ def top(every: int) -> None:
     from rich.console import Console
 
     from idunno.cli.commands.top_loop import poll, watch
-    from idunno.cli.commands.top_screen import screen
+    from idunno.cli.common.top_screen import screen
 
     if sys.stdin.isatty() and sys.stdout.isatty() and not settings().json:
         work(lambda cluster: watch(cluster, every))

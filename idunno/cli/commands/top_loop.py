@@ -20,7 +20,7 @@ from rich.console import Console
 from rich.live import Live
 
 from idunno.base.errors import IdunnoError, PermissionDenied
-from idunno.cli.commands.top_screen import ModelRequests, Screen, screen
+from idunno.cli.common.top_screen import ModelRequests, Screen, screen
 from idunno.client.api import Cluster
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.scheduler.api.calls import JobInfo

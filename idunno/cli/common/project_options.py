@@ -2,14 +2,44 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final, TypedDict
 
 import click
 
 from idunno.cli.common.options import LOCAL, repeated, settings, together
 
-FILE_ARGUMENTS: Final = ("web", "route", "requirements", "groups", "extras", "relax", "env", "env_file")
-"""Those that change the version's files. `secrets` and `network` do not."""
+if TYPE_CHECKING:
+    from idunno.models.runs.options import ProjectOptions
+
+
+class ProjectFlags(TypedDict):
+    """The values of `project_options`, as click passes them."""
+
+    web: str
+    route: str
+    requirements: str | None
+    groups: tuple[str, ...]
+    extras: tuple[str, ...]
+    relax: bool
+    env: dict[str, str]
+    env_file: str | None
+    secrets: tuple[str, ...]
+    network: list[int]
+
+
+def project_of(flags: ProjectFlags) -> ProjectOptions:
+    from idunno.models.runs.options import ProjectOptions, as_path
+
+    return ProjectOptions(
+        web=flags["web"],
+        route=flags["route"],
+        requirements=as_path(flags["requirements"]),
+        groups=flags["groups"],
+        extras=flags["extras"],
+        relax=flags["relax"],
+        env=flags["env"],
+        env_file=as_path(flags["env_file"]),
+    )
 
 
 def key_values(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
@@ -70,7 +100,7 @@ project_options: Final = together(
 
 def repeat_in_suggestions(*, but: set[str]) -> None:
     """Make the commands that messages suggest keep the given options."""
-    from idunno.models.projects.options import OTHER_WORDS
+    from idunno.models.runs.options import OTHER_WORDS
 
     ctx, cluster = click.get_current_context(), settings().cluster
     words = ["--cluster", cluster] if cluster else []

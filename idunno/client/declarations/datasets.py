@@ -10,8 +10,8 @@ from idunno.base.errors import NotFound
 from idunno.base.ids import application_named
 from idunno.client import compat
 from idunno.client.connection.base import log
+from idunno.client.declarations.cluster_file import ClusterFile, location_fields, schedule_fields
 from idunno.client.declarations.steps import Change, Step, differences
-from idunno.client.serving.cluster_file import ClusterFile, location_fields, schedule_fields
 from idunno.features.locations.api import LocationList
 from idunno.features.schedules.api import ScheduleList
 from idunno.features.schedules.client import put_schedule
@@ -19,11 +19,11 @@ from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.urls import contains
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
+    from idunno.client.groups import Client
 
 
 async def dataset_steps(
-    cluster: Cluster, file: ClusterFile, deployed: Collection[str], applications: Collection[str], *, prune: bool
+    cluster: Client, file: ClusterFile, deployed: Collection[str], applications: Collection[str], *, prune: bool
 ) -> tuple[set[str], list[Step]]:
     """The models and applications that schedules will use, and the steps."""
     if file.locations or file.schedules:
@@ -51,7 +51,7 @@ def _uses(run: DatasetSpec, url: str) -> bool:
     return contains(url, run.input) or contains(url, run.output)
 
 
-def _location_steps(cluster: Cluster, file: ClusterFile, listed: LocationList) -> Iterator[Step]:
+def _location_steps(cluster: Client, file: ClusterFile, listed: LocationList) -> Iterator[Step]:
     there = {location.url: location_fields(location) for location in listed.locations}
     for url, location in file.locations.items():
         what = differences(there.get(url, {}), location_fields(location))
@@ -61,7 +61,7 @@ def _location_steps(cluster: Cluster, file: ClusterFile, listed: LocationList) -
 
 
 def _schedule_steps(
-    cluster: Cluster, file: ClusterFile, listed: ScheduleList, models: set[str], applications: set[str]
+    cluster: Client, file: ClusterFile, listed: ScheduleList, models: set[str], applications: set[str]
 ) -> Iterator[Step]:
     there = {info.name: schedule_fields(info) for info in listed.schedules}
     for info in listed.schedules:

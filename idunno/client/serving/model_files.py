@@ -1,26 +1,17 @@
-# Finds and stores the files of a model that a user deploys. The model kind determines which files
-# these are (models/kinds).
+# Stores the files of a model for a deploy or a training, and tells who owns it.
 from __future__ import annotations
 
-import asyncio
 import io
-import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import check_file_name
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.files.files import discard, put_file
 from idunno.client.files.transfer import Progress, Tally, several
-from idunno.client.hub.downloads import STALL_S, download
-from idunno.client.hub.sources import source_of, suggestion
-from idunno.client.serving.servers import servers
-from idunno.models.examples import example_or_path
-from idunno.models.kinds import FoundModel, upstream
+from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, FileVersion, GetModel
 
@@ -46,36 +37,6 @@ async def displaced_owner(client: Base, model: str) -> str:
     except NotFound:
         return ""
     return stored.owner if stored.changes_owner else ""
-
-
-async def find_model(
-    client: Base,
-    path: str | os.PathLike[str],
-    api: str,
-    choices: Choices,
-    project: ProjectOptions,
-    report: Callable[[str], None],
-    downloaded: Callable[[int, int], None] | None,
-) -> FoundModel:
-    """The files of a model on this machine or on the hub, or the settings of a server."""
-    from idunno.models.projects.find import find_project
-
-    if upstream.is_source(path) or source_of(path) is not None:
-        project.refuse_for("a model of the hub, or a server")
-    if upstream.is_source(path):
-        return servers(str(path), api, choices)
-    if (source := source_of(path)) is None:
-        try:
-            return await asyncio.to_thread(find_project, example_or_path(path), api, choices, project)
-        except FileNotFoundError as error:
-            is_url = str(path).startswith(("http:", "https:"))
-            if hint := "write openai:URL for an OpenAI-compatible server" if is_url else suggestion(path):
-                error.strerror = f"{error.strerror} ({hint})"
-            raise
-    if api:
-        raise InvalidArgument(f"{source} has one entry point: name none")
-    stall_s = client._deadline(STALL_S).total_s
-    return await download(source, source.added_to(choices), stall_s, report, downloaded)
 
 
 async def put_model(

@@ -24,7 +24,7 @@ from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fin
 from idunno.connectors.registry import connector_of, without_secrets
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.runs.options import ProjectOptions
 
 _STORED: Final = re.compile(r"(?:sdfs:|idunno://)/*(.*)", re.DOTALL)
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+_-]+:/{0,2}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
@@ -10,7 +9,7 @@ from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
-from idunno.models.kinds import FoundModel
+from idunno.models.runs.spec import RunSpec
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
 
 NOTHING: Final = StatedNeeds((), CPU)
@@ -24,13 +23,11 @@ async def check(client: Base, model: str, stated: StatedNeeds) -> None:
         await client._call(CHECK_NEEDS, CheckNeeds(model, stated.before(NOTHING)))
 
 
-async def of_model(
-    client: Base, model: str, given: StatedNeeds, found: FoundModel, *, inherit: bool, is_remote: bool
-) -> StatedNeeds:
-    """`given`, which was checked, with what model.toml adds. Raises as `check` does, and
-    InvalidArgument. `is_remote`: others may have written the files."""
-    stated = given.before((await asyncio.to_thread(found.settings)).needs)
-    if stated.device == GPU and (why := why_not_on_gpu(found.runtime)):
+async def of_model(client: Base, model: str, spec: RunSpec, *, inherit: bool, is_remote: bool) -> StatedNeeds:
+    """The needs to record, after a check of what model.toml adds to the flags. Raises as `check`
+    does, and InvalidArgument. `is_remote`: others may have written the files."""
+    given, stated = spec.flags.needs, spec.needs
+    if stated.device == GPU and (why := why_not_on_gpu(spec.runtime)):
         raise InvalidArgument(why)
     if stated.device == GPU and given.device != GPU and is_remote:
         raise InvalidArgument(
@@ -47,7 +44,9 @@ def notice(info: ModelInfo, given: StatedNeeds, stated: StatedNeeds) -> str:
     if needs == given.resolved():
         return ""
     source = "its model.toml says" if needs == stated.resolved() else "the serving version does"
-    options = ["`--require none`"] * bool(needs.labels) + ["`--device cpu`"] * needs.gpu
+    options = ["`--require none`"] if needs.labels else []
+    if needs.gpu:
+        options.append("`--device cpu`")
     return f"version {info.version} requires {needs}, as {source}; to change that, deploy with {' or '.join(options)}"
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final, NamedTuple
 
-from idunno.base.errors import Incompatible, NotFound
+from idunno.base.errors import Incompatible
 from idunno.client.connection.base import Base
 from idunno.models.hosted.replication import FREE, INHERITED, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import FoundModel
 from idunno.models.kinds.launch import Launch
-from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
+from idunno.models.runs.spec import RunSpec
+from idunno.scheduler.api.applications import StoredModel
 
 HOW_TO_REPLICATE: Final = "if it keeps no state in memory or files, deploy it with `--workers N` for replicas"
 REPLICATED: Final = "the app gets replicas, which share no memory or files"
@@ -70,11 +69,11 @@ def _promise_in(counts: WorkerCounts) -> str:
     return next(f"`{flag} {count}`" for flag, count in options if count > 1)
 
 
-def choice_for(found: FoundModel, counts: WorkerCounts, *, was_replicated: bool = False) -> Choice:
-    """The choice for a model of any kind. Raises InvalidArgument, OSError."""
-    if found.runtime != WEB:
-        return Choice(FREE, counts)
-    return choose(found.launch(), found.settings().processes, counts, was_replicated=was_replicated)
+def choice_for(spec: RunSpec, *, was_replicated: bool = False) -> Choice:
+    """The choice for a model of any kind."""
+    if spec.runtime != WEB:
+        return Choice(FREE, spec.counts)
+    return choose(spec.launch, spec.processes, spec.counts, was_replicated=was_replicated)
 
 
 def counts_of(stored: StoredModel) -> WorkerCounts:
@@ -89,23 +88,14 @@ def is_replicated_app(stored: StoredModel) -> bool:
     return not is_one_process(stored.replication, counts)
 
 
-async def choice_in_cluster(
-    client: Base, model: str, found: FoundModel, counts: WorkerCounts, *, is_declared: bool
-) -> Choice:
-    """The choice for the next version of `model`. `is_declared`: by a cluster file."""
-    if found.runtime != WEB:
-        return Choice(FREE, counts)
-    try:
-        was_replicated = is_replicated_app(await client._call(STORED_MODEL, ByVersion(model)))
-    except NotFound:
-        was_replicated = False
-    choice = await asyncio.to_thread(choice_for, found, counts, was_replicated=was_replicated)
+async def choice_in_cluster(client: Base, spec: RunSpec, serving: StoredModel | None, *, is_declared: bool) -> Choice:
+    """The choice for the version that follows `serving`. `is_declared`: by a cluster file."""
+    choice = choice_for(spec, was_replicated=serving is not None and is_replicated_app(serving))
     if choice.replication != FREE:
         try:
             await client._check_upgraded(REPLICATION_SINCE, "an app with one process")
         except Incompatible:
-            settings = await asyncio.to_thread(found.settings)
-            return before_upgrade(choice, settings.processes, is_declared=is_declared)
+            return before_upgrade(choice, spec.processes, is_declared=is_declared)
     return choice
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import click
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.cli.commands.predictions import given_input, output_lines
 from idunno.cli.common.options import LOCAL, Section, command
-from idunno.cli.common.project_options import project_options
+from idunno.cli.common.project_options import ProjectFlags, project_options
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import param_option
 
@@ -36,14 +36,14 @@ POLL_S: Final = 0.05
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 @project_options
 @param_option
-def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: Any) -> None:
+def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **options: Unpack[ProjectFlags]) -> None:
     """Load the project or model in PATH on a temporary node, in the real sandbox, and send it one
     request, as `idunno predict` does. Its prints and tracebacks go to standard error.
 
     It needs no cluster, and keeps its packages for the next time. The value of each --secret comes
     from the environment variable of its name.
     """
-    from idunno.client.serving.plans import UNTRIED
+    from idunno.client.deploy.reporting import UNTRIED
     from idunno.client.temporary import trial_node
 
     began, given = time.monotonic(), given_input(data) if data else None
@@ -66,7 +66,7 @@ def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: An
     async def answer(cluster: Cluster) -> list[Any]:
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        await cluster.deploy(NAME, path, told=tell, **options)
+        await cluster.deploy(NAME, path, api=api, told=tell, **options)
         if not data:
             return []
         found = await cluster.predict(NAME, given, params=params)

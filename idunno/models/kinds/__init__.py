@@ -24,11 +24,10 @@ from idunno.models.columns import listed
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, toml_files
 from idunno.models.kinds.folders import ENTRY, repository_at, whole, with_own_files
 from idunno.models.kinds.interface import Kind, ModelFile
-from idunno.models.kinds.launch import Launch, launch_in
 from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
+from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.unknown import NoSingleModel, incomplete, refusal, unsupported
-from idunno.models.parts import Parts
 
 GROUP: Final = "idunno.kinds"
 WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
@@ -87,15 +86,9 @@ class FoundModel:
         """The user's own files, without generated ones."""
         return [file for file in self.files if file.path is not None]
 
-    def settings(self) -> Parts:
-        """Those of its model.toml. Raises InvalidArgument, OSError."""
-        file = next((file for file in self.files if file.name == model_toml.NAME), None)
-        return Parts() if file is None else model_toml.read(file.path.read_bytes() if file.path else file.content)
-
-    def launch(self) -> Launch:
-        """Raises InvalidArgument, OSError."""
-        file = next((file for file in self.files if file.name == ENTRY), None)
-        return Launch() if file is None else launch_in(file.path.read_bytes() if file.path else file.content)
+    @property
+    def run_files(self) -> RunFiles:
+        return RunFiles.among(self.files)
 
     def origin(self) -> Origin:
         """Only for a model that `assemble` has made."""

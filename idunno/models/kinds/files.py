@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -18,6 +18,7 @@ from idunno.models.columns import listed
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.interface import Found, ModelFile
 from idunno.models.kinds.unknown import NoSingleModel
+from idunno.models.requirements.lines import lines_in, merged, name_of
 
 REQUIREMENTS: Final = "requirements.txt"
 FILES_MAX: Final = 998
@@ -139,3 +140,14 @@ def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: s
             f"{beside} is not used for a single file: deploy its folder, or name it {model.stem}.{REQUIREMENTS}"
         )
     return Found(files, model.name, api, list(requirements), notes)
+
+
+def with_packages(files: Sequence[ModelFile], needed: Sequence[str], without: str = "") -> list[ModelFile]:
+    """The files, with `needed` (what the model's former server provided) added to requirements.txt,
+    and the package `without` removed. An empty list, for the nodes' own packages, stays empty."""
+    own = next((file.path for file in files if file.name == REQUIREMENTS), None)
+    lines = [] if own is None else lines_in(own)
+    if own is not None and not lines:
+        return list(files)
+    text = "".join(f"{line}\n" for line in merged([line for line in lines if name_of(line) != without], needed))
+    return [*(file for file in files if file.name != REQUIREMENTS), made_file(REQUIREMENTS, text.encode())]

@@ -16,7 +16,6 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import (
     CONSTRAINT,
     read_mode,
@@ -25,6 +24,7 @@ from idunno.models.requirements import (
     wheel_of,
     with_preferences,
 )
+from idunno.models.requirements.lines import name_of
 
 READERS: Final = "idunno.runtimes.releases"
 """The module that knows the libraries' formats. Like the kinds, it is imported by its name."""

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 
 from idunno.base.text import one_line, some_of
 from idunno.models.hosted.variables import READ_AT_START
-from idunno.models.kinds import indexes
+from idunno.models.packages.known_packages import NAMES
 from idunno.models.projects.declarations import Declarations
 from idunno.models.projects.folder import Folder, joined, parents
-from idunno.models.projects.known_packages import NAMES
 from idunno.models.projects.starting import Choice
+from idunno.models.requirements import indexes
 from idunno.models.starts import programs
 from idunno.models.starts.credentials import is_credential, redacted
 from idunno.models.starts.recipes import Recipe

@@ -26,15 +26,15 @@ from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start, launch_of
 from idunno.models.kinds.repositories import Choices
+from idunno.models.packages.choosing import LISTS, Packages, cannot_install, packages_of
+from idunno.models.packages.selection import DEVELOPMENT
 from idunno.models.projects import apps, saved_models, sending
 from idunno.models.projects.apps import App
 from idunno.models.projects.declarations import declared_pythons
 from idunno.models.projects.drafts import draft_advice
 from idunno.models.projects.folder import HIDDEN, Folder, parents
-from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.packages import LISTS, Packages, cannot_install, packages_of
-from idunno.models.projects.selection import DEVELOPMENT
 from idunno.models.projects.web_app import web_version
+from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts import pythons
 
 _ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
@@ -215,50 +215,84 @@ def _finished(
     is_discovered: bool,
 ) -> FoundModel:
     """The model with its packages and start settings, and without the file of its secrets."""
-    entry, runs_code = _entry(found), kind(found.runtime).runs_code
-    if not runs_code:
+    entry = _entry(found)["entry"]
+    _check_applies(root, found, options)
+    if folder is not None and folder.skipped.get(entry) == IGNORE:
+        raise InvalidArgument(f"{IGNORE} names {entry}, which is the model in {root}: deploy another file")
+    found = _without_env_file(found, options.env_file)
+    if kind(found.runtime).runs_code:
+        found = replace(found, other_pythons=_other_pythons(launch, folder, entry))
+        packages = packages_of(root, entry, found.files, options, is_discovered=is_discovered, modules=found.modules)
+        found, launch = _with_packages(found, launch, packages)
+        if folder is not None:
+            found, launch = _with_differences(found, launch, _uninstalled(folder, found, packages))
+    if folder is not None and (exposed := some_of(sending.exposed(folder, found.files))):
+        warning = f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`"
+        found = replace(found, notes=[*found.notes, warning])
+
+    launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
+    found = _with_launch(found, launch, folder, is_discovered=is_discovered)
+    found = replace(found, left_out=_left_out(found, folder, is_discovered=is_discovered))
+    if options.env_file or not any(file.name.endswith(".py") for file in found.files):
+        return found
+    return _with_env_warning(root, found, folder)
+
+
+def _check_applies(root: Path, found: FoundModel, options: ProjectOptions) -> None:
+    """Raises InvalidArgument for an option or setting that this kind of model would ignore."""
+    if not kind(found.runtime).runs_code:
         options.refuse_for(f"a model of kind {found.runtime}, which runs no code")
-    if options.route and found.runtime != WEB:
+    if found.runtime == WEB:
+        return
+    if options.route:
         raise InvalidArgument(f"--route is for a web app, but {root} is a model of kind {found.runtime}: omit it")
-    if found.runtime != WEB and found.settings().threads:
+    if found.run_files.toml.threads:
         raise InvalidArgument(
             f"`threads` in model.toml is for a web app, but {root} is of kind {found.runtime}: omit it"
         )
-    if runs_code:
-        found = replace(found, other_pythons=_other_pythons(launch, folder, entry["entry"]))
-    if folder is not None and folder.skipped.get(entry["entry"]) == IGNORE:
-        raise InvalidArgument(f"{IGNORE} names {entry['entry']}, which is the model in {root}: deploy another file")
-    secret = options.env_file
-    private = {file.name: "--env-file" for file in found.files if secret and file.path and file.path.samefile(secret)}
-    files, notes = [file for file in found.files if file.name not in private], found.notes
-    if runs_code:
-        packages = packages_of(root, entry["entry"], files, options, is_discovered=is_discovered, modules=found.modules)
-        files, notes = packages.files, [*notes, *packages.notes]
-        found = replace(found, machine_version=max(found.machine_version, packages.machine_version))
-        private |= dict.fromkeys(packages.withheld, sending.CREDENTIALS)
-        more = (one for one in packages.path if one != launch.directory)
-        launch = msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *more])))
-        if folder is not None:
-            found, launch = _with_differences(found, launch, _uninstalled(folder, found, packages))
-    launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
-    named, version = {file.name: file for file in files}, found.machine_version
-    chosen = [name for name in named if is_discovered or (folder is not None and name in folder.files)]
-    hidden = sorted(name for name in chosen if "/." in f"/{name}") or entry.get("hidden", [])
-    if launch != Launch() or (runs_code and (hidden or is_discovered)):
-        entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
-        named[ENTRY], version = made_file(ENTRY, json.dumps(entry).encode()), max(version, 8)
-    left_out = {**(folder.skipped if folder else {}), **found.left_out, **private}
-    kept = {*named, *(f"{one}/" for name in named if not is_discovered for one in parents(name))}
-    left_out = {name: why for name, why in left_out.items() if name not in kept}  # a kind may send more
-    if folder is not None and (exposed := some_of(sending.exposed(folder, files))):
-        notes = [
-            *notes,
-            f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`",
-        ]
-    found = replace(found, files=list(named.values()), notes=notes, machine_version=version, left_out=left_out)
-    if secret or not any(name.endswith(".py") for name in named):
+
+
+def _without_env_file(found: FoundModel, env_file: Path | None) -> FoundModel:
+    if env_file is None:
         return found
-    return _with_env_warning(root, found, folder)
+    private = {file.name: "--env-file" for file in found.files if file.path and file.path.samefile(env_file)}
+    files = [file for file in found.files if file.name not in private]
+    return replace(found, files=files, left_out={**found.left_out, **private})
+
+
+def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tuple[FoundModel, Launch]:
+    found = replace(
+        found,
+        files=packages.files,
+        notes=[*found.notes, *packages.notes],
+        machine_version=max(found.machine_version, packages.machine_version),
+        left_out={**found.left_out, **dict.fromkeys(packages.withheld, sending.CREDENTIALS)},
+    )
+    added = [folder for folder in packages.path if folder != launch.directory]
+    return found, msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *added])))
+
+
+def _with_launch(found: FoundModel, launch: Launch, folder: Folder | None, *, is_discovered: bool) -> FoundModel:
+    """The model with an ENTRY that records its start and its hidden files (rule 3), if any."""
+    entry = _entry(found)
+    files = {file.name: file for file in found.files}
+    chosen = [name for name in files if is_discovered or (folder is not None and name in folder.files)]
+    hidden = sorted(name for name in chosen if "/." in f"/{name}") or entry.get("hidden", [])
+    is_project = kind(found.runtime).runs_code and (hidden or is_discovered)
+    if launch == Launch() and not is_project:
+        return replace(found, files=list(files.values()))
+    entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
+    files[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
+    return replace(found, files=list(files.values()), machine_version=max(found.machine_version, 8))
+
+
+def _left_out(found: FoundModel, folder: Folder | None, *, is_discovered: bool) -> dict[str, str]:
+    """The reason for each file that is not sent. A kind may send what discovery skips."""
+    sent = {file.name for file in found.files}
+    if not is_discovered:
+        sent |= {f"{parent}/" for name in sent for parent in parents(name)}
+    skipped = folder.skipped if folder else {}
+    return {name: why for name, why in {**skipped, **found.left_out}.items() if name not in sent}
 
 
 def _uninstalled(folder: Folder, found: FoundModel, packages: Packages) -> list[str]:
@@ -286,7 +320,8 @@ def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[st
 def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None) -> FoundModel:
     names = [name for name, why in found.left_out.items() if why != IGNORE and _ENV_FILE.search(name)]
     unused = [root / name for name in names if folder is None or _may_read(folder, found.modules, name)]
-    unused += [one] if root.suffix == ".py" and (one := root.with_name(".env")).is_file() else []
+    if root.suffix == ".py" and (beside := root.with_name(".env")).is_file():
+        unused.append(beside)
     if not unused:
         return found
     path = min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))

@@ -19,7 +19,7 @@ from idunno.models.kinds.unknown import NoSingleModel
 from idunno.models.kinds.usage import EXPECT, is_model_file, used_files
 from idunno.models.projects.drafts import draft_advice
 from idunno.models.projects.folder import TESTS, Folder, joined, parents
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.runs.options import ProjectOptions
 
 SHOWN_MAX: Final = 12
 BARE: Final = ("sklearn", "xgboost", "lightgbm", "catboost", "pytorch", "onnx", "keras")

@@ -21,15 +21,15 @@ from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GUNICORN, RUNSERVER, START_SINCE, Launch, Start
 from idunno.models.kinds.usage import used_files
+from idunno.models.packages.choosing import LISTS
+from idunno.models.packages.known_packages import IMPORTS
 from idunno.models.projects import scripts, sending, starting
 from idunno.models.projects.apps import App, json_routes
 from idunno.models.projects.declarations import Declarations
 from idunno.models.projects.differences import Given, differences
 from idunno.models.projects.folder import TESTS, Folder, Import, joined, parents
-from idunno.models.projects.known_packages import IMPORTS
-from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.packages import LISTS
 from idunno.models.projects.starting import Choice
+from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts.credentials import redacted
 from idunno.models.starts.servers import PYTHON
 

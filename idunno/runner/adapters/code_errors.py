@@ -20,7 +20,7 @@ from typing import Any, Final, NoReturn
 from idunno.base.text import masked
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.hosted.access import PORTS_VARIABLE
-from idunno.models.kinds.requirements import excluded_by_python
+from idunno.models.requirements.lines import excluded_by_python
 from idunno.models.signature import TEXT, Signature, row_size, takes_raw
 from idunno.runner.adapters.batches import InvalidOutput, MissingOutput
 from idunno.runner.interface.network_errors import network_hint

@@ -13,9 +13,9 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import MEMBER_BYTES_MAX, first, readable, yaml_value
-from idunno.models.kinds.files import files_in, found_file, only_file
+from idunno.models.kinds.files import files_in, found_file, only_file, with_packages
 from idunno.models.kinds.interface import Found, Kind, ModelFile
-from idunno.models.kinds.requirements import lines_of, merged, pinned, with_packages
+from idunno.models.requirements.lines import lines_of, merged, pinned
 
 BUNDLE: Final = "bentoml.yml"
 BENTO: Final = "bento.yaml"

@@ -11,7 +11,7 @@ from idunno.models.kinds.contents import begins_as_pickle, head, tail
 from idunno.models.kinds.files import found_file, only_file
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.releases import numbers_of
-from idunno.models.kinds.requirements import pinned, without_gpu
+from idunno.models.requirements.lines import pinned, without_gpu
 
 _LEARNER: Final = re.compile(rb'\{\s*"learner"\s*:|\{L\0{7}\x07learner')
 """How a model of XGBoost begins, as JSON and as UBJSON."""

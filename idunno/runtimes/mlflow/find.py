@@ -11,10 +11,10 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import first, yaml_value
-from idunno.models.kinds.files import REQUIREMENTS, files_in
+from idunno.models.kinds.files import REQUIREMENTS, files_in, with_packages
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.requirements import lines_in, lines_of, merged, pinned, with_packages
 from idunno.models.kinds.unknown import BY_CODE
+from idunno.models.requirements.lines import lines_in, lines_of, merged, pinned
 
 DESCRIPTION: Final = "MLmodel"
 OLD_MLFLOW: Final = re.compile(r"(wheels/)?mlflow([-_]skinny)?(\[.*\])?( *== *|-)(1|2\.\d|2\.1[0-5])\b")

@@ -13,9 +13,8 @@ from typing import Any, Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.models.columns import listed
-from idunno.models.kinds.files import files_in
+from idunno.models.kinds.files import files_in, with_packages
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.requirements import with_packages
 from idunno.runtimes.boosters import find as boosters
 from idunno.runtimes.mlflow import find as mlflow
 from idunno.runtimes.sklearn import find as sklearn

@@ -10,8 +10,8 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import first, head, members
 from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.requirements import pinned
 from idunno.models.kinds.unknown import BY_CODE
+from idunno.models.requirements.lines import pinned
 
 SUFFIXES: Final = (".pt2", ".pt", ".pth", ".torchscript", ".jit")
 PROGRAM: Final = r"(.*/)?(models/[^/]+\.json|serialized_exported_program\.json)"

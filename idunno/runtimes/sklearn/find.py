@@ -16,7 +16,7 @@ from idunno.models.kinds.contents import PICKLES, first, head, members, pieces
 from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.releases import numbers_of
-from idunno.models.kinds.requirements import pinned
+from idunno.models.requirements.lines import pinned
 from idunno.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, xgboost_version
 
 SUFFIXES: Final = (".skops", *PICKLES)

@@ -13,8 +13,8 @@ from idunno.models.kinds.contents import first, is_misnamed, members, pieces, tr
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_of_format, toml_files
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.repositories import CONFIG
-from idunno.models.kinds.requirements import pinned, without_gpu
 from idunno.models.kinds.unknown import BY_CODE
+from idunno.models.requirements.lines import pinned, without_gpu
 
 GRAPH: Final = "saved_model.pb"
 _HDF5_VERSION: Final = rb"\0{4}[\x05-\x10]\0{7}(\d\.\d+\.\d+)"

@@ -10,9 +10,9 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import members
-from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, only_of_format
+from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, only_of_format, with_packages
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.requirements import lines_of, merged, with_packages
+from idunno.models.requirements.lines import lines_of, merged
 from idunno.runtimes.pytorch.find import LARGE
 
 MANIFEST: Final = "MAR-INF/MANIFEST.json"

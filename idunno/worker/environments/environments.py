@@ -23,8 +23,8 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.last_lines import LastLines
 from idunno.models import requirements
 from idunno.models.kinds import kind, upstream
-from idunno.models.kinds.indexes import CUDA_NOTICE
-from idunno.models.kinds.install_options import read_options
+from idunno.models.requirements.indexes import CUDA_NOTICE
+from idunno.models.requirements.stored import StoredRequirements
 from idunno.sandbox.host.limits import megabytes
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -189,14 +189,7 @@ class Environments(ModelCode):
         if file.size > requirements.BYTES_MAX:
             raise InvalidArgument(f"{file.path} has more than {requirements.BYTES_MAX:,} bytes")
         content = await self._content(file)
-        wanted = await on_disk(lambda: requirements.read_requirements(content))
-        may_use_own = content.startswith(requirements.OWN_PACKAGES.encode())
-        preferences = await on_disk(lambda: requirements.read_preferences(content))
-        mode = requirements.read_mode(content)
-        preferred = [release for release, *_ in preferences if mode]
-        if may_use_own and await on_disk(lambda: requirements.are_installed([*wanted, *preferred])):
-            return Wanted()
-        return Wanted(wanted, preferences, mode, read_options(content))
+        return await on_disk(lambda: Wanted.of(StoredRequirements(content)))
 
     async def _content(self, file: ModelFile) -> bytes:
         content = bytearray()

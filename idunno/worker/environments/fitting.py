@@ -21,8 +21,8 @@ from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
 from idunno.models.kinds.releases import numbers_of
-from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import CONSTRAINT, NEVER, NO_DEPS, RELAX, WHEELS, applying, split_hashes
+from idunno.models.requirements.lines import name_of
 from idunno.worker.environments import undeclared
 from idunno.worker.environments.preferences import Wanted
 
@@ -114,27 +114,35 @@ class Fitting:
 
     def lines(self) -> list[str]:
         """The requirements and constraints for pip's next turn."""
-        lines = []
-        for name in dict.fromkeys([*self._preferred, *self._written, *self._required]):
-            if name not in self._brought and not self.is_left_out(name):
-                versions = f"=={held}" if (held := self._held(name)) else str(self._written[name])
-                extras = ",".join(sorted(self._required.get(name, ())))
-                lines.append(CONSTRAINT * (name not in self._required) + name + (extras and f"[{extras}]") + versions)
-        return lines
+        names = dict.fromkeys([*self._preferred, *self._written, *self._required])
+        return [self._line(name) for name in names if name not in self._brought and not self.is_left_out(name)]
+
+    def _line(self, name: str) -> str:
+        held = self._held(name)
+        versions = f"=={held}" if held else str(self._written[name])
+        if name not in self._required:
+            return f"{CONSTRAINT}{name}{versions}"
+        extras = ",".join(sorted(self._required[name]))
+        return f"{name}[{extras}]{versions}" if extras else f"{name}{versions}"
 
     def undeclared_by(self, name: str, version: Version, declared: Collection[str]) -> list[str]:
         """More requirements of a release, for packages that are installed anyway."""
         for other in declared:
             self._parents[other].add(name)
-        needs, found = _rows(undeclared.NEEDS, name, version), []
-        beside = [line.removeprefix(CONSTRAINT) for line in applying(self._preferred.get(name, ())[1:])]
-        for line in (*needs, *_rows(undeclared.CONTEMPORARIES, name, version), *beside):
-            if (other := name_of(line)) in {*declared, *self._required} - self._waived - self._brought:
-                options, held = self._options(other), self._held(other)
-                if line not in needs or other in self._preferred:
-                    options = [held] if held else _within(self._written[other], options)
-                found += [line] if _within(_specifier(line), options) and not self.is_left_out(other) else []
-        return found
+        installed = {*declared, *self._required} - self._waived - self._brought
+        needs = _rows(undeclared.NEEDS, name, version)
+        contemporaries = _rows(undeclared.CONTEMPORARIES, name, version)
+        preferred = [line.removeprefix(CONSTRAINT) for line in applying(self._preferred.get(name, ())[1:])]
+        lines = [line for line in (*needs, *contemporaries, *preferred) if name_of(line) in installed]
+        return [line for line in lines if self._can_meet(line, is_needed=line in needs)]
+
+    def _can_meet(self, line: str, *, is_needed: bool) -> bool:
+        """Only a need may move a package, and not one that has saved a model file."""
+        name = name_of(line)
+        options, held = self._options(name), self._held(name)
+        if not is_needed or name in self._preferred:
+            options = [held] if held else _within(self._written[name], options)
+        return bool(_within(_specifier(line), options)) and not self.is_left_out(name)
 
     def settle(self, conflicts: Mapping[str, Sequence[Demand]]) -> bool:
         """Change something for the next turn (rule 3). False if nothing is left to try."""
@@ -143,12 +151,7 @@ class Fitting:
             self._demands[name] += demands
             if self._fitting(name) and self._held(name) != before:
                 return True
-        causes = [name for name, demands in conflicts.items() if not demands]
-        for name in conflicts:  # first those that need an old release
-            newest = self.releases(name)[:1]
-            causes += [one.parent for one in sorted(self._demands[name], key=lambda one: any(map(one.admits, newest)))]
-        for name in causes:  # grows during the loop
-            causes += [] if self._written[name] else sorted(self._parents[name] - set(causes))
+        causes = self._causes(conflicts)
         held = {name: self._held(name) for name in causes}
         self._demands.clear()  # they may be those of a release that goes now
         movable = [name for name in causes if self._may_move(name) and (self._written[name] or name in self._required)]
@@ -160,6 +163,18 @@ class Fitting:
         if movable:
             self._reject(movable[0], held[movable[0]])
         return bool(movable)
+
+    def _causes(self, conflicts: Mapping[str, Sequence[Demand]]) -> list[str]:
+        """The packages whose move may end the conflicts, the likeliest first."""
+        causes = [name for name, demands in conflicts.items() if not demands]
+        for name in conflicts:
+            newest = self.releases(name)[:1]
+            old_first = sorted(self._demands[name], key=lambda demand: any(map(demand.admits, newest)))
+            causes += [demand.parent for demand in old_first]
+        for name in causes:  # grows during the loop
+            if not self._written[name]:
+                causes += sorted(self._parents[name] - set(causes))
+        return causes
 
     def _reject(self, name: str, held: Version | None) -> None:
         options, rejected = self._options(name), self._rejected[name]
@@ -181,7 +196,8 @@ class Fitting:
         aim = _specifier(self._preferred[name][0]) if name in self._preferred else written
         ordered = _nearest(aim, set(self.releases(name)) - self._rejected[name])
         ordered.sort(key=lambda one: self._wheels(name)[one] and str(aim) != f"=={one}")
-        return list(dict.fromkeys(_within(written, ordered) + ordered * self._may_move(name)))
+        allowed = _within(written, ordered)
+        return list(dict.fromkeys([*allowed, *ordered])) if self._may_move(name) else allowed
 
     def _fitting(self, name: str) -> list[Version]:
         return [version for version in self._options(name) if all(one.admits(version) for one in self._demands[name])]

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import CONSTRAINT, NAME, applying, split_hashes
+from idunno.models.requirements.lines import name_of
 from idunno.worker.environments.preferences import Wanted
 
 

@@ -19,9 +19,9 @@ from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.version import InvalidVersion, Version
 
 from idunno.base.text import some_of
-from idunno.models.kinds.indexes import is_cuda
-from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import BUILD, CONSTRAINT, RELAX
+from idunno.models.requirements.indexes import is_cuda
+from idunno.models.requirements.lines import name_of
 from idunno.worker.environments.fitting import Demand, Fitting
 from idunno.worker.environments.hashes import HashedPin, hashed_pins
 from idunno.worker.environments.preferences import CUDA_FOUND, REFUSAL, Wanted

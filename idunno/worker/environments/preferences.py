@@ -7,9 +7,10 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Final
 
-from idunno.models.kinds.install_options import InstallOptions
-from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import CONSTRAINT, RELAX, applies
+from idunno.models.requirements.install_options import InstallOptions
+from idunno.models.requirements.lines import name_of
+from idunno.models.requirements.stored import StoredRequirements
 
 PREFERENCES_MAX: Final = 4
 """scikit-learn and three boosters. Each doubles the number of attempts in the worst case."""
@@ -28,6 +29,13 @@ class Wanted:
     mode: str = ""
     """FIT, RELAX or "". With a mode, fitting.py applies the preferences."""
     options: InstallOptions = field(default_factory=InstallOptions)
+
+    @classmethod
+    def of(cls, stored: StoredRequirements) -> Wanted:
+        """What a worker must install for this file. Raises InvalidArgument."""
+        if stored.are_met_by_own_packages():
+            return cls()
+        return cls(stored.lines, stored.preferences, stored.mode, stored.options)
 
     @property
     def mismatch(self) -> str:

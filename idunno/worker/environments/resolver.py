@@ -25,9 +25,6 @@ import msgspec
 from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.text import some_of
 from idunno.ipc.last_lines import LastLines
-from idunno.models.kinds.indexes import fingerprint
-from idunno.models.kinds.install_options import InstallOptions
-from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import (
     CONSTRAINT,
     FIT,
@@ -39,6 +36,9 @@ from idunno.models.requirements import (
     split_hashes,
     wheel_of,
 )
+from idunno.models.requirements.indexes import fingerprint
+from idunno.models.requirements.install_options import InstallOptions
+from idunno.models.requirements.lines import name_of
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.models.kinds.indexes import CUDA_NOTICE
+from idunno.models.requirements.indexes import CUDA_NOTICE
 from idunno.runner import relaxed
 from idunno.worker.environments.environments import Progress
 from idunno.worker.hosting.model_code import Unresolvable

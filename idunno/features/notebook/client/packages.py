@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from idunno.models.kinds.releases import numbers_of
-from idunno.models.kinds.requirements import name_of, pinned, without_gpu
 from idunno.models.requirements import OWN_PACKAGES
+from idunno.models.requirements.lines import name_of, pinned, without_gpu
 from idunno.runtimes.boosters.find import XGBOOST_RECENT
 
 _ALWAYS: Final = {"numpy": "numpy", "scipy": "scipy", "pandas": "pandas", "joblib": "joblib", "sklearn": "scikit-learn"}

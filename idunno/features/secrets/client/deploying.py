@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -17,7 +16,8 @@ from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.hosted.access import Access, checked_ports
 from idunno.models.hosted.variables import READ_AT_START, check_name, checked_variables
 from idunno.models.kinds import FoundModel, kind
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.runs.options import ProjectOptions
+from idunno.models.runs.spec import RunSpec
 from idunno.wire.calls import Empty
 
 
@@ -25,7 +25,6 @@ from idunno.wire.calls import Empty
 class Provisions:
     """What a deployer gives a version's code beside its files."""
 
-    project: ProjectOptions
     access: Access
     env_file: api.SealedEnv
 
@@ -42,27 +41,13 @@ class Provisions:
             way = f"name its version, {source}" if followed else "fetch it with `idunno get`, and deploy your copy"
             raise PermissionDenied(f"others may change {followed or source}, so it gets no secrets or ports: {way}")
 
-    def checked(self, found: FoundModel) -> FoundModel:
-        """The model, with notes on its variables. Raises InvalidArgument, OSError."""
-        variables = {**found.settings().env, **self.project.env}
-        if not (names := [*checked_variables(variables), *self.access.secret_names]):
-            return found
-        if found.conversion is not None or not kind(found.runtime).runs_code:
-            raise InvalidArgument(
-                f"a model of kind {found.runtime} runs no code of yours: deploy it without variables and secrets"
-            )
-        notes = list(found.notes)
-        if late := [name for name in names if READ_AT_START.fullmatch(name)]:
-            notes.append(f"{some_of(late)} may have no effect: variables are set after Python and NumPy have started")
-        return dataclasses.replace(found, notes=notes, machine_version=max(found.machine_version, api.SINCE))
-
 
 async def provisions_of(
     client: Base, model: str, project: ProjectOptions, secrets: Sequence[str], ports: Sequence[int]
 ) -> Provisions:
     """Checks them before anything is uploaded. Raises InvalidArgument, Incompatible, NotFound,
     OSError."""
-    names = sorted(set(map(check_name, [secrets] if isinstance(secrets, str) else secrets)))
+    names = sorted(set(map(check_name, secrets)))
     if twice := [name for name in checked_variables(project.env) if name in names]:
         raise InvalidArgument(f"{some_of(twice)} is both a variable and a secret: give it once")
     values = await asyncio.to_thread(read_env_file, project.env_file) if project.env_file else {}
@@ -74,4 +59,22 @@ async def provisions_of(
     if missing := sorted(set(names) - {secret.name for secret in known}):
         raise NotFound(f"you have no secret {some_of(missing)}: run `idunno secret set {missing[0]}`")
     sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values)) if values else api.SealedEnv()
-    return Provisions(project, access, sealed)
+    return Provisions(access, sealed)
+
+
+def check_variables(found: FoundModel, spec: RunSpec) -> None:
+    """Raises InvalidArgument if they are invalid, or if no code would read them."""
+    if not checked_variables(spec.variables) and not spec.secrets:
+        return
+    if found.conversion is not None or not kind(found.runtime).runs_code:
+        raise InvalidArgument(
+            f"a model of kind {found.runtime} runs no code of yours: deploy it without variables and secrets"
+        )
+
+
+def late_variables_note(spec: RunSpec) -> str:
+    """A note on the variables that are read before they are set; "" if there are none."""
+    late = [name for name in (*sorted(spec.variables), *spec.secrets) if READ_AT_START.fullmatch(name)]
+    if not late:
+        return ""
+    return f"{some_of(late)} may have no effect: variables are set after Python and NumPy have started"

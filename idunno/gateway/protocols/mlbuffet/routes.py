@@ -17,7 +17,7 @@ from idunno.base.aliases import ONNX
 from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import check_label
 from idunno.base.structs import decode_json
-from idunno.client.serving import removals
+from idunno.client.deploy import removals
 from idunno.client.serving.descriptions import describe, description
 from idunno.features.dashboard.api import Metric
 from idunno.gateway.access.clients import UserClients, folder_of

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import asdict, replace
 
 from idunno.client.connection.base import Base
-from idunno.client.serving import cluster_file
+from idunno.client.declarations import cluster_file
 from idunno.features.locations import api as locations
 from idunno.features.schedules import api as schedules
 from idunno.wire.calls import Empty

@@ -1,7 +1,7 @@
 # `idunno top`: one screen of the cluster.
 from rich.console import Console
 
-from idunno.cli.commands.top_screen import ModelRequests, Screen, screen, shares
+from idunno.cli.common.top_screen import ModelRequests, Screen, screen, shares
 from idunno.coordinator.api import Member
 from tests.support.fake_cluster import model
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.cluster_file import ClusterFile, ModelEntry, read, write
+from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry, read, write
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.scheduler.api.applications import Application, Stage, Variant
 

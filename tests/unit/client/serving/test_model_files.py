@@ -203,7 +203,7 @@ def test_a_setting_that_old_workers_would_ignore_waits_for_the_upgrade(folder: P
     check = AsyncMock(side_effect=Incompatible("not upgraded"))
     monkeypatch.setattr("idunno.client.connection.base.Base._check_upgraded", check)
     (folder / "dog.toml").write_text("[image]\ncrop = 8")
-    assert find_model(folder / "dog.onnx").settings().machine_version == 0
+    assert find_model(folder / "dog.onnx").run_files.toml.machine_version == 0
     (folder / "dog.toml").write_text("[image]\nreduce_jpeg = true")
     with pytest.raises(Incompatible):
         play(FakeCluster(), lambda cluster: cluster.deploy("dog", folder / "dog.onnx"))

@@ -15,7 +15,7 @@ from PIL import Image
 from sklearn.linear_model import LogisticRegression, Ridge
 
 from idunno.base.errors import InvalidArgument, ModelFailed, TooLarge
-from idunno.cli.commands.models import deploy
+from idunno.cli.commands.deploy import deploy
 from idunno.client.serving.predictions import encoded
 from idunno.features.expect.client.table import read
 from idunno.features.expect.client.values import Output, compare

@@ -13,8 +13,7 @@ import pytest
 
 import idunno
 from idunno.base.errors import Corrupt, InvalidArgument
-from idunno.features.secrets.api import SealedEnv
-from idunno.features.secrets.client.deploying import Provisions
+from idunno.features.secrets.client.deploying import check_variables
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.core.sealing import seal, unseal
 from idunno.ipc.last_lines import MaskedOutput
@@ -22,11 +21,10 @@ from idunno.ipc.masking import Mask
 from idunno.local.in_child import InChild
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path
-from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.runs.spec import RecordedFlags, run_spec
 
 ENV = "# notes\nexport A=één # more\nB='x y'\nC=\"two\nlines\\t${A}\"\nEMPTY=\n"
 
@@ -65,10 +63,11 @@ def test_bad_variables_in_model_toml_are_refused(text):
 
 
 def test_variables_in_model_toml_need_an_upgraded_cluster_and_code():
-    provisions, files = Provisions(ProjectOptions(), NO_ACCESS, SealedEnv()), [made_file("model.toml", b'env.A = "1"')]
-    assert provisions.checked(FoundModel("python", files)).machine_version == 8
+    found = FoundModel("onnx", [made_file("model.toml", b'env.A = "1"')])
+    spec = run_spec(found.runtime, found.run_files, RecordedFlags())
+    assert spec.machine_version == 8
     with pytest.raises(InvalidArgument):
-        provisions.checked(FoundModel("onnx", files))
+        check_variables(found, spec)
 
 
 @pytest.mark.slow

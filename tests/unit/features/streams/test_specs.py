@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument
-from idunno.client.serving import cluster_file
+from idunno.client.declarations import cluster_file
 from idunno.features.streams.api import STREAMS_MAX
 from idunno.features.streams.core.specs import check_beside, spec_of
 

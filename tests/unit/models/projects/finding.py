@@ -12,7 +12,7 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.runs.options import ProjectOptions
 
 Files = Mapping[str, str | bytes]
 PREDICT = "def predict(batch):\n    return batch\n"

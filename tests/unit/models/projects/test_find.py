@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.client.serving.plans import explain_failure
+from idunno.client.deploy.waiting import explain_failure
 from idunno.client.sources.provenance import fingerprint_of_files
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.folders import ENTRY, LFS_POINTER
 from idunno.models.kinds.launch import Launch, launch_in
 from idunno.models.projects import sending
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.runs.options import ProjectOptions
 from tests.unit.models.projects.finding import PREDICT, Files, _in_a_project, contents, find, sent  # noqa: F401
 
 TOY = "from fastapi import FastAPI\napp = FastAPI()\n"

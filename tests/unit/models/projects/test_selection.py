@@ -14,13 +14,13 @@ from idunno.base.errors import Incompatible, InvalidArgument
 from idunno.client.compat import with_installable_lock
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import files_in
-from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE
-from idunno.models.kinds.install_options import Lock, python_warnings, read_options
 from idunno.models.kinds.repositories import Choices
+from idunno.models.packages.choosing import packages_of
 from idunno.models.projects.find import find_project
-from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.packages import packages_of
 from idunno.models.requirements import FIT, read_mode
+from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE
+from idunno.models.requirements.install_options import Lock, python_warnings, read_options
+from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts.pythons import unmet
 from tests.support.samples.package_lists import PRIVATE, PYPI, entries, packages, required, stored
 

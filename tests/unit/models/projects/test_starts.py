@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.plans import last_warnings
+from idunno.client.deploy.reporting import last_warnings
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.models.signature import Signature
@@ -114,7 +114,7 @@ def test_of_two_servers_the_one_with_fewer_threads_is_followed():
 )
 def test_a_start_has_the_server_that_its_app_can_notice(command, server):
     files = {"manage.py": "import shop.wsgi", "shop/wsgi.py": "application = get_wsgi_application()"}
-    assert find(files | {"Procfile": f"web: {command}"}).launch().start.server == server
+    assert find(files | {"Procfile": f"web: {command}"}).run_files.launch.start.server == server
 
 
 def test_a_run_call_has_its_workers():
@@ -303,7 +303,7 @@ def test_the_warning_of_another_python_repeats_no_version_and_has_one_order():
 @pytest.mark.real_time
 async def test_what_only_the_worker_finds_is_warned_of_beside_the_projects_differences():
     found, of_the_lock = find({"app.py": SCRIPT, "Dockerfile": "ENV A=b" + CMD}), "uv.lock is for another platform"
-    signature = Signature("web", (), (), differences=(of_the_lock, *found.launch().start.differences))
+    signature = Signature("web", (), (), differences=(of_the_lock, *found.run_files.launch.start.differences))
     assert await last_warnings(AsyncMock(), found, signature) == [of_the_lock, *found.warnings]
 
 

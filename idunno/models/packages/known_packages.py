@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.models.kinds.requirements import name_of
+from idunno.models.requirements.lines import name_of
 
 _SAME_NAME: Final = """aiofiles boto3 catboost category_encoders cloudpickle dill fastapi feature_engine flasgger flask
 flask_cors flask_login flask_restful flask_restx flask_sqlalchemy flask_wtf gevent httpx jinja2 joblib keras lightgbm

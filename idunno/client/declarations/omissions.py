@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from idunno.base.text import some_of
-from idunno.client.serving import cluster_file
-from idunno.client.serving.cluster_file import ClusterFile
+from idunno.client.declarations import cluster_file
+from idunno.client.declarations.cluster_file import ClusterFile
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.scheduler.api.applications import Application, StoredModel

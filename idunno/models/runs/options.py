@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
@@ -17,8 +18,12 @@ OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
 
 
 def as_names(given: Sequence[str]) -> tuple[str, ...]:
-    """The groups or extras of a Python call, where a string is one name."""
+    """The groups, extras or secrets of a Python call, where a string is one name."""
     return (given,) if isinstance(given, str) else tuple(given)
+
+
+def as_path(given: str | os.PathLike[str] | None) -> Path | None:
+    return Path(given) if given else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,16 +49,19 @@ class ProjectOptions:
 
     def flags(self) -> list[tuple[str, ...]]:
         """The given options, as on the command line."""
-        named = {
+        single = {
             "--web": self.web,
             "--route": self.route,
             "--requirements": self.requirements,
             "--env-file": self.env_file,
         }
-        flags = [*named.items(), *(("--env", f"{name}={value}") for name, value in sorted(self.env.items()))]
-        flags += [("--group", name) for name in self.groups]
-        flags += [("--extra", name) for name in self.extras]
-        return [*((flag, str(value)) for flag, value in flags if value), *[("--relax",)] * self.relax]
+        flags: list[tuple[str, ...]] = [(flag, str(value)) for flag, value in single.items() if value]
+        flags += [("--env", f"{name}={value}") for name, value in sorted(self.env.items())]
+        flags += [("--group", name) for name in self.groups if name]
+        flags += [("--extra", name) for name in self.extras if name]
+        if self.relax:
+            flags.append(("--relax",))
+        return flags
 
     def command(self) -> str:
         """The whole command, as an indented line."""
@@ -63,9 +71,9 @@ class ProjectOptions:
 
     def relaxed(self, failure: str, commands: str) -> str:
         """These commands, or else its own, with `--relax`; "" unless the failure advises that."""
-        lines = (
-            (commands or self.command()).splitlines() if "--relax" in failure and self.path and not self.relax else []
-        )
+        if self.relax or not self.path or "--relax" not in failure:
+            return ""
+        lines = (commands or self.command()).splitlines()
         return "\n".join(f"{line} --relax" for line in lines)
 
     def check(self, api: str, choices: Choices) -> None:

@@ -33,7 +33,7 @@ from idunno.features.streams.core.specs import default_group, spec_of
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.needs import StatedNeeds
-from idunno.models.projects.options import ProjectOptions
+from idunno.models.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
 

@@ -1,8 +1,7 @@
-# The packages that a model needs, according to its own files.
+# Makes and compares the lines of a requirements.txt.
 #
 # Rule 1: a library is pinned to the version that saved the model, if the file records it. Another
 #         version may load the model and predict differently.
-# Rule 2: an empty requirements.txt selects the nodes' own packages, and nothing is added to it.
 from __future__ import annotations
 
 import platform
@@ -13,9 +12,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
-from idunno.models.kinds.files import REQUIREMENTS, made_file
-from idunno.models.kinds.interface import ModelFile
-from idunno.models.requirements import CONSTRAINT, applies, read_requirements, wheel_of
+from idunno.models.requirements import CONSTRAINT, NAME, applies, read_requirements, wheel_of
 
 _PLAIN_PC: Final = 'platform_machine == "x86_64" and sys_platform == "linux"'
 _OTHER: Final = 'platform_machine != "x86_64" or sys_platform != "linux"'
@@ -63,9 +60,7 @@ def excluded_by_python(folder: Path) -> str:
     """A hint for a missing module: the packages that a model requires only for other versions of
     Python, as a lock file may do on every line; "" if there are none."""
     try:
-        lines = [
-            line for line in read_requirements((folder / REQUIREMENTS).read_bytes()) if not line.startswith(CONSTRAINT)
-        ]
+        lines = [line for line in read_requirements((folder / NAME).read_bytes()) if not line.startswith(CONSTRAINT)]
     except (FileNotFoundError, InvalidArgument):  # then pip has not run
         return ""
     for_python = {name_of(line) for line in lines if re.search(r"python_(full_)?version", line)}
@@ -74,7 +69,7 @@ def excluded_by_python(folder: Path) -> str:
         return ""
     python = platform.python_version()
     return (
-        f"the markers in {REQUIREMENTS} exclude {listed(names)} on this worker, which has Python {python}: "
+        f"the markers in {NAME} exclude {listed(names)} on this worker, which has Python {python}: "
         "name the missing package there for that version"
     )
 
@@ -83,14 +78,3 @@ def merged(own: Sequence[str], needed: Iterable[str]) -> list[str]:
     """`own`, and those of `needed` that it does not name."""
     named = {name_of(line).removesuffix("-cpu") for line in own}
     return [*own, *(line for line in needed if name_of(line).removesuffix("-cpu") not in named)]
-
-
-def with_packages(files: Sequence[ModelFile], needed: Sequence[str], without: str = "") -> list[ModelFile]:
-    """The files, with `needed` (what the model's former server provided) added to requirements.txt,
-    and the package `without` removed."""
-    own = next((file.path for file in files if file.name == REQUIREMENTS), None)
-    lines = [] if own is None else lines_in(own)
-    if own is not None and not lines:
-        return list(files)
-    text = "".join(f"{line}\n" for line in merged([line for line in lines if name_of(line) != without], needed))
-    return [*(file for file in files if file.name != REQUIREMENTS), made_file(REQUIREMENTS, text.encode())]

@@ -22,20 +22,20 @@ from idunno.models import requirements
 from idunno.models.kinds.code_paths import imports
 from idunno.models.kinds.contents import is_pickle, pieces
 from idunno.models.kinds.files import REQUIREMENTS, made_file, requirements_in
-from idunno.models.kinds.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda, is_pypi, private, shown
-from idunno.models.kinds.install_options import InstallOptions, read_options
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for
-from idunno.models.kinds.requirements import lines_in, lines_of, merged, name_of
 from idunno.models.kinds.usage import modules_of, used_models
-from idunno.models.projects import package_lists
-from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
-from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.own_package import PROJECT_FILES
-from idunno.models.projects.package_lists import INCLUDES, INDEX, SETTINGS
-from idunno.models.projects.selection import DEVELOPMENT, Listed, Selection
-from idunno.models.projects.stored_list import StoredList, open_list, reading
+from idunno.models.packages import package_lists
+from idunno.models.packages.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
+from idunno.models.packages.own_package import PROJECT_FILES
+from idunno.models.packages.package_lists import INCLUDES, INDEX, SETTINGS
+from idunno.models.packages.selection import DEVELOPMENT, Listed, Selection
+from idunno.models.packages.stored_list import StoredList, open_list, reading
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX
+from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda, is_pypi, private, shown
+from idunno.models.requirements.install_options import InstallOptions, read_options
+from idunno.models.requirements.lines import lines_in, lines_of, merged, name_of
+from idunno.models.runs.options import ProjectOptions
 
 LOCKS: Final = ("uv.lock", "pylock.toml", "poetry.lock", "Pipfile.lock", "requirements.lock")
 _UNLOCKED: Final = ("pyproject.toml", "Pipfile", "environment.yml", "environment.yaml", "setup.py", "setup.cfg")

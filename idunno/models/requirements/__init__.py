@@ -1,4 +1,5 @@
-# Reads the requirements.txt of a model.
+# The format of a version's requirements.txt. The client writes it (models/packages), and workers
+# install it (worker/environments). stored.py reads it as a whole.
 #
 # Rule 1: a line names a package, and optionally extras, versions, a marker and hashes. Paths, URLs
 #         and options but NO_DEPS are refused: a worker's operator decides where packages come from.

@@ -21,17 +21,16 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models import requirements
-from idunno.models.kinds import indexes
 from idunno.models.kinds.files import FILES_MAX, REQUIREMENTS, model_file
-from idunno.models.kinds.install_options import InstallOptions
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.requirements import lines_of, name_of
-from idunno.models.projects import locks, package_lists
-from idunno.models.projects.known_packages import PLATFORMS
-from idunno.models.projects.own_package import PROJECT_FILES, UNKNOWN_VERSION, own_package
-from idunno.models.projects.package_lists import INCLUDES, INDEX, NO_INDEX, PRE
-from idunno.models.projects.selection import Listed, PackageList, Selection, may_apply_on_linux
-from idunno.models.requirements import CONSTRAINT, NEVER, WHEELS
+from idunno.models.packages import locks, package_lists
+from idunno.models.packages.known_packages import PLATFORMS
+from idunno.models.packages.own_package import PROJECT_FILES, UNKNOWN_VERSION, own_package
+from idunno.models.packages.package_lists import INCLUDES, INDEX, NO_INDEX, PRE
+from idunno.models.packages.selection import Listed, PackageList, Selection, may_apply_on_linux
+from idunno.models.requirements import CONSTRAINT, NEVER, WHEELS, indexes
+from idunno.models.requirements.install_options import InstallOptions
+from idunno.models.requirements.lines import lines_of, name_of
 
 _CREDENTIALS: Final = re.compile(r"(?i)https?://([^\s/@$]+@|\S{1,500}[?&]\w*(token|key|sig\w*)=[^$])")
 _READS_METADATA: Final = re.compile(rb"importlib[._]metadata|importlib import .*metadata|pkg_resources")

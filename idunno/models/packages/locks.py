@@ -15,11 +15,8 @@ from typing import Any, Final, TypeAlias
 from urllib.parse import unquote, urljoin
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.indexes import private
-from idunno.models.kinds.install_options import Lock
 from idunno.models.kinds.releases import numbers_of
-from idunno.models.kinds.requirements import name_of
-from idunno.models.projects.package_lists import (
+from idunno.models.packages.package_lists import (
     INDEX,
     by_name,
     extras_of,
@@ -33,7 +30,10 @@ from idunno.models.projects.package_lists import (
     tables_of,
     toml_in,
 )
-from idunno.models.projects.selection import FALSE, MAIN, Listed, PackageList, Selection
+from idunno.models.packages.selection import FALSE, MAIN, Listed, PackageList, Selection
+from idunno.models.requirements.indexes import private
+from idunno.models.requirements.install_options import Lock
+from idunno.models.requirements.lines import name_of
 
 Edge: TypeAlias = tuple[int, Sequence[str], Sequence[str]]
 """A dependency: the position of a package in its file, its extras, and markers."""

@@ -13,8 +13,8 @@ from typing import Any, Final
 from idunno.base.text import document_text
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.requirements import name_of
-from idunno.models.projects.package_lists import setup_arguments, setup_sections, strings_in, toml_in
+from idunno.models.packages.package_lists import setup_arguments, setup_sections, strings_in, toml_in
+from idunno.models.requirements.lines import name_of
 
 PROJECT_FILES: Final = ("pyproject.toml", "setup.py", "setup.cfg")
 UNKNOWN_VERSION: Final = "0+unknown"

@@ -10,9 +10,9 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
-from idunno.models.kinds.install_options import Lock
-from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import applies
+from idunno.models.requirements.install_options import Lock
+from idunno.models.requirements.lines import name_of
 
 MAIN: Final = "main"
 """The group of the main dependencies. Naming it turns the default groups off."""

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
-from idunno.models.kinds.indexes import private
-from idunno.models.kinds.requirements import lines_of, name_of
-from idunno.models.projects.known_packages import NAMES
-from idunno.models.projects.selection import MAIN, Listed, PackageList, Selection
+from idunno.models.packages.known_packages import NAMES
+from idunno.models.packages.selection import MAIN, Listed, PackageList, Selection
 from idunno.models.requirements import CONSTRAINT, NO_DEPS, split_hashes, wheel_of
+from idunno.models.requirements.indexes import private
+from idunno.models.requirements.lines import lines_of, name_of
 
 INCLUDES: Final = {"-r": "", "--requirement": "", "-c": CONSTRAINT, "--constraint": CONSTRAINT}
 """The options that include a file, each with the prefix that its lines get."""

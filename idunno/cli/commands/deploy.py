@@ -1,0 +1,405 @@
+"""`idunno deploy`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Unpack
+
+import click
+
+from idunno.base.compat import batch_rejection_in, unanswered_replay_in
+from idunno.base.errors import IdunnoError, ModelFailed, NotFound
+from idunno.cli.common import owners, render
+from idunno.cli.common.deployed import show_deployed
+from idunno.cli.common.options import BATCH, LOCAL, MODEL, TEXT, Count, Section, command, repeated
+from idunno.cli.common.project_options import (
+    ProjectFlags,
+    key_values,
+    project_of,
+    project_options,
+    repeat_in_suggestions,
+)
+from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.cli.common.wait_reason import WaitReason
+from idunno.cli.common.web_urls import web_urls
+from idunno.features.canary.cli import NO_RULE, check_rule
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+    from idunno.client.deploy.request import DeployRequest
+    from idunno.models.signature import Signature
+    from idunno.scheduler.api.applications import ModelSettings
+    from idunno.scheduler.api.calls import ModelInfo
+
+_ERRORS_OF_THE_MODEL: Final = (
+    "NotFittedError",
+    "AttributeError",
+    "NameError",
+    "ImportError",
+    "ModuleNotFoundError",
+    "FileNotFoundError",
+    "PermissionError",
+    "NotImplementedError",
+    "TypeError",
+)
+"""An unknown category raises none of these. A pickle of another release often does."""
+SLOW_S: Final = 10.0
+"""After this long, a deploy reports each worker's failure as soon as it happens."""
+
+
+class DeployOptions(ProjectFlags):
+    """The options of `deploy`, as click passes them."""
+
+    dry_run: bool
+    workers: int | None
+    workers_min: int | None
+    workers_max: int | None
+    batch_size: int | None
+    weight: float
+    require: tuple[str, ...]
+    device: str | None
+    api: str
+    task: str | None
+    quantize: str | None
+    options: dict[str, str]
+    canary: int | None
+    shadow: bool
+    rule: str | None
+    reference: str | None
+    reference_exclude: tuple[str, ...]
+    strict: bool
+    expect: tuple[str, ...]
+    keep_owner: bool
+    yes: bool
+
+
+@command(
+    "deploy", section=Section.EVERYDAY, brief="serve a model", example="idunno deploy digits digits.onnx --workers 3"
+)
+@click.argument("name", type=MODEL)
+@click.argument("path", type=LOCAL)
+@project_options
+@click.option("--dry-run", is_flag=True, help="Only show what would be served, sent and left out. Needs no cluster.")
+@click.option(
+    "--workers",
+    type=Count(min=1),
+    metavar="N",
+    help="The number of workers that serve the model. [default: all; for a web app, see `idunno docs web-apps`]",
+)
+@click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task of a batch job. [default: by measured cost]")
+@click.option(
+    "--weight",
+    type=click.FloatRange(min=0.001, max=1000),
+    default=1.0,
+    metavar="W",
+    help="Its relative share of the throughput. [default: 1]",
+)
+@click.option(
+    "--min-workers", "workers_min", type=Count(min=0), metavar="N", help="Keep it loaded on at least N workers."
+)
+@click.option("--max-workers", "workers_max", type=Count(min=1), metavar="N", help="Use at most N workers.")
+@repeated(
+    "--require",
+    metavar="LABEL",
+    help="Use only nodes with this label. May be repeated; `none` lifts it. [default: model.toml, or as before]",
+)
+@click.option(
+    "--device",
+    type=click.Choice(["cpu", "gpu"]),
+    help="What it runs on. A GPU is experimental, and only for admins. [default: model.toml, or as before]",
+)
+@click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
+@click.option("--task", type=TEXT, metavar="TASK", help="What a Hugging Face model does, if its files do not say.")
+@click.option("--quantize", type=TEXT, metavar="TYPE", help="Smaller weights for it, such as int8 or Q4_K_M.")
+@repeated(
+    "--option", "options", callback=key_values, metavar="KEY=VALUE", help="A setting of its kind. May be repeated."
+)
+@click.option(
+    "--canary",
+    type=click.IntRange(1, 99),
+    metavar="PERCENT",
+    help="Deploy as a canary that gets PERCENT of the requests.",
+)
+@click.option(
+    "--shadow",
+    is_flag=True,
+    help="Deploy as a shadow: it gets a copy of each request, and its outputs are only compared.",
+)
+@click.option(
+    "--rule",
+    type=TEXT,
+    callback=check_rule,
+    metavar="RULE",
+    help="Promote or roll back the canary automatically. RULE says how much worse it may be, such as "
+    "errors=1%,latency=50%,accuracy=2%,time=10m.",
+)
+@click.option("--reference", type=LOCAL, metavar="FILE", help="Measure drift against this table: its training data.")
+@repeated("--reference-exclude", metavar="COLUMN", help="Leave this column out. May be repeated.")
+@click.option(
+    "--strict",
+    is_flag=True,
+    help="Refuse the version if it fails recent rows of the serving one, has other inputs, or cannot be checked.",
+)
+@click.option(
+    "--expect",
+    type=LOCAL,
+    multiple=True,
+    metavar="FILE",
+    help="Refuse the version unless it reproduces this table: rows, and their outputs in a column such as `prediction`.",
+)
+@owners.KEEP_OWNER
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Do not ask before taking over another user's model, or serving a version that fails all recent rows.",
+)
+def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
+    """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
+
+    PATH is a model file or folder: ONNX, a .py file with load(folder) and predict(batch), or a
+    model saved by scikit-learn, XGBoost, LightGBM, Spark ML, PyTorch, TensorFlow, MLflow, BentoML,
+    MLServer or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris
+    and example:diabetes are built in.
+
+    In a project's folder, its FastAPI or Flask app or its model is found: see
+    `idunno docs projects`.
+
+    PATH may also be s3://BUCKET/KEY, hf:ORG/NAME[@REVISION] for a model on the Hugging Face Hub, or
+    a folder that save_pretrained has written. With openai:URL[,URL...], an admin deploys
+    OpenAI-compatible servers that already run, such as vLLM or Ollama.
+
+    models:/NAME@ALIAS, models:/NAME/VERSION and runs:/ID/PATH are read from the MLflow server in
+    MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
+
+    Before a new version serves, it answers a sample of the serving version's recent rows. If it
+    fails them all, you are asked on a terminal. The rows of --expect are not stored: see
+    `idunno docs new-versions`.
+    """
+    if options["rule"] == NO_RULE:
+        options["rule"] = None
+    _check_usage(options)
+    repeat_in_suggestions(but={"name", "path", "dry_run", *ProjectFlags.__annotations__})
+    if options["dry_run"]:
+        _show_plan(_request(name, path, options), path)
+        return
+    if not (options["yes"] or options["keep_owner"]):
+        owners.ask_before_taking(name)
+
+    terminal = _Terminal()
+    may_ask = can_ask() and not options["yes"]
+
+    def attempt(*, must_answer: bool) -> tuple[ModelInfo, list[str]]:
+        return work(lambda cluster: _deploy(cluster, _request(name, path, options, must_answer=must_answer), terminal))
+
+    try:
+        info, urls = attempt(must_answer=may_ask and not options["shadow"])
+    except ModelFailed as error:
+        if not (refusal := unanswered_replay_in(error)):
+            raise
+        note(refusal)
+        agree(f"Let it serve {name} anyway?")
+        info, urls = attempt(must_answer=False)
+
+    for line in (*_worker_notes(info, options), *_version_notes(info, options, urls)):
+        note(line)
+    fields: dict[str, object] = {"replay": info.replay, "source": info.source}
+    if urls:
+        fields["urls"] = urls
+    show_deployed(info, terminal.began, **fields)
+
+
+def _check_usage(options: DeployOptions) -> None:
+    requested, maximum = _requested_workers(options), options["workers_max"]
+    if maximum is not None and requested > maximum:
+        raise usage(f"--max-workers {maximum} is less than the {requested} workers requested")
+    if len(options["expect"]) > 1:
+        raise usage("--expect takes one table: put all rows in one file")
+    if options["canary"] and options["shadow"]:
+        raise usage("a version is either a canary or a shadow: give --canary or --shadow")
+    if options["rule"] and not (options["canary"] or options["shadow"]):
+        raise usage("a rule judges a canary or a shadow: add --canary PERCENT or --shadow")
+
+
+def _requested_workers(options: DeployOptions) -> int:
+    return max(options["workers"] or 0, options["workers_min"] or 0)
+
+
+def _request(name: str, path: str, options: DeployOptions, *, must_answer: bool = False) -> DeployRequest:
+    from idunno.client.deploy.request import DeployRequest, Rollout
+    from idunno.models.hosted.needs import StatedNeeds
+    from idunno.models.hosted.replication import WorkerCounts
+    from idunno.models.kinds.repositories import Choices
+
+    return DeployRequest(
+        name,
+        path,
+        api=options["api"],
+        choices=Choices.of(options["task"] or "", options["quantize"] or "", options["options"]),
+        project=project_of(options),
+        secrets=options["secrets"],
+        ports=options["network"],
+        needs=StatedNeeds.of(_labels(options["require"]), options["device"] or ""),
+        counts=WorkerCounts(options["workers"] or 0, options["workers_min"] or 0, options["workers_max"] or 0),
+        batch_size=options["batch_size"] or 0,
+        weight=options["weight"],
+        rollout=Rollout(options["canary"] or 0, options["shadow"], options["rule"], options["strict"], must_answer),
+        keep_owner=options["keep_owner"],
+        expect=options["expect"][0] if options["expect"] else None,
+        reference=options["reference"],
+        reference_exclude=options["reference_exclude"],
+    )
+
+
+def _labels(given: tuple[str, ...]) -> list[str] | None:
+    if not given:
+        return None
+    return [] if given == ("none",) else ",".join(given).split(",")
+
+
+class _Terminal:
+    """Shows the notices of a deploy, and each worker's progress."""
+
+    def __init__(self) -> None:
+        self.began = time.monotonic()
+        self._wait_reason = WaitReason()
+        self._states: dict[str, str] = {}
+        self._notices: list[str] = []
+
+    def tell(self, line: str) -> None:
+        self._notices.append(line)  # a step of an installation is progress, too
+        note(line)
+
+    def show_progress(self, info: ModelInfo) -> None:
+        self._wait_reason.update((info, len(self._notices)), info.reason)
+        for worker in info.workers:
+            if self._states.get(worker.node) != worker.state:
+                self._states[worker.node] = worker.state
+                note(f"{worker.node}: {worker.state}")
+        if info.state == "failed" or time.monotonic() - self.began <= SLOW_S:
+            return  # a deploy that fails soon gives each reason once, in its error
+        for failure in info.failures:
+            if failure not in self._notices:
+                self.tell(failure)
+
+
+async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal) -> tuple[ModelInfo, list[str]]:
+    """The deployed version, and its URLs if it is a web app."""
+    from idunno.client.deploy.request import Listener
+    from idunno.client.deploy.steps import run_deploy
+
+    name = request.model
+    with suppress(NotFound):  # the model is new
+        if dropped := _dropped_options(await cluster.model_settings(name), request):
+            note(f"the serving version has {dropped}: a new one does not inherit options, so repeat them to keep them")
+    with render.bar(name, in_bytes=True) as bar:
+        listener = Listener(
+            told=terminal.tell,
+            downloaded=bar.phase(f"{name}: downloading") if bar else None,
+            sent=bar.phase(f"{name}: sending") if bar else None,
+            progress=terminal.show_progress,
+        )
+        info = await run_deploy(cluster, request, listener)
+
+    # If one of these calls fails, the model is deployed all the same.
+    urls: list[str] = []
+    with suppress(IdunnoError):
+        urls = await web_urls(cluster, name, info.runtime)
+    if request.reference is None and info.replay is not None:
+        with suppress(IdunnoError):
+            await _note_dropped_reference(cluster, name, info.replay.against)
+    has_answered_real_rows = request.expect or (info.replay is not None and info.replay.rows)
+    if not has_answered_real_rows:
+        with suppress(IdunnoError):
+            if warning := _untried(info, await cluster.signature(name)):
+                note(warning)
+    return info, urls
+
+
+def _dropped_options(before: ModelSettings, request: DeployRequest) -> str:
+    """The options of the previous version that are now left at their defaults."""
+    options = (
+        ("--workers", before.workers, request.counts.wanted, 0),
+        ("--batch-size", before.batch_size, request.batch_size, 0),
+        ("--weight", before.weight, request.weight, 1),
+        ("--min-workers", before.workers_min, request.counts.minimum, 0),
+        ("--max-workers", before.workers_max, request.counts.maximum, 0),
+    )
+    return " ".join(f"{flag} {old}" for flag, old, new, default in options if old != default and new == default)
+
+
+async def _note_dropped_reference(cluster: Cluster, name: str, version: int) -> None:
+    for old in (await cluster.drift(name)).references:
+        if old.version == version:
+            note(
+                f"version {version} has the reference {old.table}, which a new one does not inherit: "
+                "see `idunno drift --help`"
+            )
+
+
+def _untried(info: ModelInfo, signature: Signature) -> str:
+    """The note on a version whose warm-up with synthetic inputs failed; "" for others."""
+    if not signature.batching.is_untried:
+        return ""
+    why = signature.batching.explanation.partition(": ")[2]
+    reason = batch_rejection_in(why)
+    prefix = ""
+    if any(error in reason for error in _ERRORS_OF_THE_MODEL):
+        prefix = "warning: "
+        what = f"it fails with an error that is seldom due to the input, so it may fail on every row ({reason})"
+    elif reason and not signature.samples and all(spec.type.startswith("float") for spec in signature.inputs):
+        what = f"it takes only numbers, but rejects synthetic ones, so it may fail on every row ({reason})"
+    elif reason:
+        what = f"it rejects synthetic inputs, as is usual for a model of categories or ids ({reason})"
+    else:
+        what = f"synthetic inputs gave no output ({why})"
+    back = f"; `idunno rollback {info.model}` goes back" if info.version > 1 else ""
+    return (
+        f"{prefix}version {info.version} is untested: {what}. Test it with `idunno predict {info.model}`, or set "
+        f"an `example` in model.toml{back}"
+    )
+
+
+def _worker_notes(info: ModelInfo, options: DeployOptions) -> Iterator[str]:
+    from idunno.client.compat import lacks_kind
+
+    for worker in info.workers:
+        if lacks := lacks_kind(worker.error, info.runtime):
+            yield f"{worker.node} {lacks}"
+        elif worker.error:
+            yield f"{worker.node} could not set it up: {render.printable(worker.error)}"
+    if len(info.workers) < (requested := _requested_workers(options)):
+        nodes = render.counted(len(info.workers), "node")
+        yield f"{requested} workers were requested, but only {nodes} can hold {info.model} now"
+
+
+def _version_notes(info: ModelInfo, options: DeployOptions, urls: list[str]) -> Iterator[str]:
+    name, version = info.model, info.version
+    if rule := options["rule"]:
+        yield f"the cluster promotes or rolls back version {version} by the rule {rule}: see `idunno models {name}`"
+    elif options["canary"] or options["shadow"]:
+        role = "canary" if options["canary"] else "shadow"
+        yield (
+            f"version {version} is a {role}: `idunno app show {name}` compares it, "
+            f"`idunno promote {name}` completes the rollout, `idunno rollback {name}` aborts it"
+        )
+    if info.source:
+        yield f"version {version} is from {render.printable(info.source)}"
+    for url in urls:
+        yield f"it is served at {url}"
+
+
+def _show_plan(request: DeployRequest, path: str) -> None:
+    from idunno.client.deploy.dry_run import dry_run
+    from idunno.models.kinds import size_text
+    from idunno.models.projects.sending import summary
+
+    plan = dry_run(request, path)
+    lines = [f"{request.model} would be of kind {plan.runtime}", *plan.notes, "sent:"]
+    lines += [f"  {file} ({size_text(size)})" for file, size in plan.files.items()]
+    if left_out := [f"  {line}" for line in summary(plan.left_out, plan.files)]:
+        lines += ["left out:", *left_out]
+    for text in plan.warnings:
+        lines += f"warning: {text}".split("\n")
+    result(plan, "\n".join(map(render.printable, lines)))

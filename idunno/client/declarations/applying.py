@@ -1,0 +1,153 @@
+# Compares a cluster file with the cluster, and lists the steps that make them match.
+#
+# Rule 1: the file is read and compared as a whole before anything is changed.
+# Rule 2: models are added before the applications and streams that name them, and removed after
+#         them. So a run that ends half-way leaves a cluster that works, and the next does the rest.
+# Rule 3: what the file does not name stays. Pruning takes only what the caller owns.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.ids import APPLICATION_PREFIX, application_named
+from idunno.client.declarations import cluster_file
+from idunno.client.declarations.cluster_file import ClusterFile
+from idunno.client.declarations.current import own_name, tracking_of
+from idunno.client.declarations.datasets import dataset_steps
+from idunno.client.declarations.models import model_steps
+from idunno.client.declarations.steps import Change, Step, differences
+from idunno.client.deploy import removals
+from idunno.features.accuracy.api import TRACK, Track, Tracking
+from idunno.features.streams.api import STREAMS, StreamSpec
+from idunno.features.streams.core.specs import check_beside
+from idunno.scheduler.api.applications import (
+    STORED_MODEL,
+    Application,
+    ByVersion,
+    StoredModel,
+)
+from idunno.wire.calls import Empty
+
+if TYPE_CHECKING:
+    from idunno.client.groups import Client
+
+
+async def steps_to(
+    cluster: Client, path: Path, *, prune: bool, keep_owner: bool, told: Callable[[str], None]
+) -> list[Step]:
+    """The steps that make the cluster match the file at `path`, in order."""
+    try:
+        file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{path}: {error}") from None
+    deployed = {info.model: info.state for info in await cluster.models()}
+    listed = await cluster.applications()
+    there = {one.name: one for one in listed if not one.trial}
+    rollouts = {one.name for one in listed if one.trial}
+    named = {variant.model for one in file.applications.values() for variant in one.variants()}
+    if keep_owner:
+        await cluster._check_upgraded(7, "keeping a model's owner")
+    steps: list[Step] = []
+    for name, entry in file.models.items():
+        stored = await cluster._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
+        has_failed = deployed.get(name) == "failed"
+        changes = await model_steps(
+            cluster,
+            name,
+            entry,
+            path.parent,
+            stored,
+            has_failed=has_failed,
+            in_rollout=name in rollouts,
+            keep_owner=keep_owner,
+            told=told,
+        )
+        tracking = await _tracking_step(cluster, name, entry.track, stored)
+        # A rule on accuracy needs the tracking, which needs the model.
+        steps += filter(None, (tracking, *changes) if stored is not None and entry.rule else (*changes, tracking))
+    renewed = {step.change.name for step in steps if step.change.kind == "model"}
+    for name, application in file.applications.items():
+        before = cluster_file.application_fields(there[name]) if name in there else {}
+        what = differences(before, cluster_file.application_fields(application))
+        if what or name not in there:
+            _check_models(application, there.get(name), {*deployed, *file.models})
+            for variant in application.variants():
+                if variant.version and variant.model not in renewed:
+                    await cluster.model_settings(variant.model, variant.version)  # raises NotFound
+            change = Change("change" if name in there else "add", "application", name, what)
+            steps.append(Step(change, partial(cluster.put_application, application, missing_models=True)))
+        if step := await _tracking_step(cluster, APPLICATION_PREFIX + name, file.tracking.get(name), there.get(name)):
+            steps.append(step)
+    streams, stream_steps = await _stream_steps(cluster, file, {*deployed, *there}, prune=prune)
+    scheduled, schedule_steps = await dataset_steps(cluster, file, deployed, there, prune=prune)
+    steps += stream_steps + schedule_steps
+    if prune:
+        streamed = {one.model for one in streams}
+        named |= streamed | scheduled
+        used = streamed | {application_named(name, {*deployed, *file.models}, there) for name in scheduled}
+        me = await own_name(cluster)
+        for name in sorted(there.keys() - file.applications.keys()):
+            if there[name].owner == me and name not in used:
+                steps.append(Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
+            else:
+                named |= {variant.model for variant in there[name].variants()}
+        for name in sorted(deployed.keys() - file.models.keys() - named):
+            if (stored := await cluster._call(STORED_MODEL, ByVersion(name))).owner == me:
+                what = removals.deleted_in_words(removals.removal_of(stored))
+                undeploy = partial(cluster.undeploy, name, if_unused=True)  # somebody may use it by then
+                steps.append(Step(Change("remove", "model", name, what), undeploy))
+    return steps
+
+
+async def _tracking_step(
+    cluster: Client, name: str, wanted: Tracking | None, stored: StoredModel | Application | None
+) -> Step | None:
+    before = await tracking_of(cluster, stored) if wanted is not None and stored is not None else None
+    if wanted is None or wanted == before:
+        return None
+    if before is not None and before.task != wanted.task:
+        raise InvalidArgument(f"{name} is tracked as {before.task}: first delete that with `idunno track {name} off`")
+    await cluster._check_upgraded(7 if name.startswith(APPLICATION_PREFIX) else 6, "tracking")
+    what = differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
+    change = Change("change" if before else "add", "tracking", name, what)
+    return Step(change, partial(cluster._change_routes, TRACK, Track(name, wanted)))
+
+
+async def _stream_steps(
+    cluster: Client, file: ClusterFile, served: set[str], *, prune: bool
+) -> tuple[list[StreamSpec], list[Step]]:
+    """The streams that there will be, and the steps to them. `served`: the models and
+    applications that exist."""
+    listed = await cluster._call(STREAMS, Empty())
+    there = {one.name: one.spec for one in listed.streams}
+    removed = [name for name in listed.own if prune and name not in file.streams]
+    after = [spec for name, spec in (there | file.streams).items() if name not in removed]
+    # Removals come first, since a renamed stream may keep its group.
+    steps = [Step(Change("remove", "stream", name), partial(cluster.remove_stream, name)) for name in removed]
+    for name, spec in file.streams.items():
+        if spec == there.get(name):
+            continue
+        if spec.model not in {*served, *file.models, *file.applications}:
+            raise NotFound(f"stream {name} uses {spec.model}, which is neither deployed nor in the file")
+        check_beside(spec, after)
+        before = cluster_file.stream_fields(there[name]) if name in there else {}
+        what = differences(before, cluster_file.stream_fields(spec))
+        add = partial(cluster.add_stream, **msgspec.structs.asdict(spec), wait=False)
+        steps.append(Step(Change("change" if name in there else "add", "stream", name, what), add))
+    return after, steps
+
+
+def _check_models(application: Application, before: Application | None, models: set[str]) -> None:
+    """Raises NotFound for a model that is new to the application, and does not exist."""
+    known = models | {variant.model for variant in (before.variants() if before is not None else ())}
+    for variant in application.variants():
+        if variant.model not in known:
+            raise NotFound(
+                f"application {application.name} uses {variant.model}, which is neither deployed nor in the file"
+            )

@@ -1,0 +1,63 @@
+"""The first step of a deploy: refuses a request before anything is downloaded or uploaded."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_label
+from idunno.client.connection.base import Base
+from idunno.client.deploy.request import DeployRequest
+from idunno.client.serving.signatures import check_reference
+from idunno.features.accuracy.api import ACCURACY, GetAccuracy
+from idunno.features.canary.core import rules
+from idunno.features.machines import client as machines
+from idunno.features.secrets.client.deploying import Provisions, provisions_of
+from idunno.scheduler.api.canary import CanaryRule
+
+
+class Checked(NamedTuple):
+    """What the checks of a request have parsed and looked up."""
+
+    rule: CanaryRule | None
+    provisions: Provisions
+
+
+async def check_request(client: Base, request: DeployRequest) -> Checked:
+    """Raises InvalidArgument, Incompatible, NotFound, Conflict, PermissionDenied, OSError."""
+    _check_arguments(request)
+    rule = await checked_rule(client, request.model, request.rollout.rule)
+    if request.ports and request.rollout.shadow and not request.project.route:
+        raise InvalidArgument(
+            "a shadow would repeat the effects of a version with a network: deploy a canary, or declare a web "
+            "app's route free of effects"
+        )
+    provisions = await provisions_of(client, request.model, request.project, request.secrets, request.ports)
+    if request.keep_owner:
+        await client._check_upgraded(7, "keeping a model's owner")
+    await machines.check(client, request.model, request.needs)
+    return Checked(rule, provisions)
+
+
+def _check_arguments(request: DeployRequest) -> None:
+    check_label("model", request.model)
+    rollout = request.rollout
+    if rollout.canary and rollout.shadow:
+        raise InvalidArgument("a version is either a canary or a shadow: choose one")
+    if rollout.rule is not None and not rollout.is_trial:
+        raise InvalidArgument("a rule judges a canary or a shadow: deploy the version as one")
+    if request.reference_exclude and request.reference is None:
+        raise InvalidArgument("there is no reference table to exclude columns from: give one")
+    check_reference(request.reference)
+
+
+async def checked_rule(client: Base, model: str, rule: CanaryRule | str | None) -> CanaryRule | None:
+    """Raises InvalidArgument for a rule that could never decide."""
+    found = rules.parse(rule) if isinstance(rule, str) else rule
+    if found is None or found.accuracy is None:
+        return found
+    if not (await client._call(ACCURACY, GetAccuracy(model))).task:
+        raise InvalidArgument(
+            f"a rule on accuracy needs labels, but {model} keeps no predictions: see `idunno track --help`"
+        )
+    return found

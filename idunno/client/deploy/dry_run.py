@@ -1,0 +1,95 @@
+"""What a deploy would send, found without a cluster."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.deploy.finding import find_local_files
+from idunno.client.deploy.request import DeployRequest
+from idunno.features.replicas import client as replicas
+from idunno.models.examples import example_or_path
+from idunno.models.hosted.replication import WorkerCounts, is_one_process
+from idunno.models.kinds.repositories import Choices
+from idunno.models.runs.options import ProjectOptions, as_names, as_path
+from idunno.models.runs.spec import RecordedFlags, run_spec
+
+
+@dataclass(frozen=True, slots=True)
+class DeployPlan:
+    """What a deploy of a file or folder would send."""
+
+    runtime: str  # its kind, such as "web" or "sklearn"
+    files: dict[str, int]  # the bytes of each file that is sent, including generated ones
+    left_out: dict[str, str]  # the reason for each file or folder that is not
+    notes: list[str]  # what was chosen
+    warnings: list[str]  # what the version would lack
+
+
+def plan_deploy(
+    model: str,
+    path: str | os.PathLike[str],
+    *,
+    api: str = "",
+    task: str = "",
+    quantize: str = "",
+    options: Mapping[str, object] | None = None,
+    web: str = "",
+    route: str = "",
+    requirements: str | os.PathLike[str] | None = None,
+    groups: Sequence[str] = (),
+    extras: Sequence[str] = (),
+    relax: bool = False,
+    env: Mapping[str, str] | None = None,
+    env_file: str | os.PathLike[str] | None = None,
+    workers: int = 0,
+    workers_min: int = 0,
+    workers_max: int = 0,
+) -> DeployPlan:
+    """Return what `Cluster.deploy` would send for a local file or folder, with the same arguments.
+
+    It needs no cluster, and runs none of the project's code. Raises InvalidArgument, OSError.
+
+    >>> idunno.plan_deploy("iris", "example:iris").files
+    """
+    request = DeployRequest(
+        model,
+        path,
+        api=api,
+        choices=Choices.of(task, quantize, options or {}),
+        project=ProjectOptions(
+            web=web,
+            route=route,
+            requirements=as_path(requirements),
+            groups=as_names(groups),
+            extras=as_names(extras),
+            relax=relax,
+            env=env or {},
+            env_file=as_path(env_file),
+        ),
+        counts=WorkerCounts(workers, workers_min, workers_max),
+    )
+    return dry_run(request, path)
+
+
+def dry_run(request: DeployRequest, path: str | os.PathLike[str]) -> DeployPlan:
+    """The steps of a deploy that need no cluster. Raises InvalidArgument, OSError."""
+    local, model = example_or_path(path), request.model
+    if ":" in str(local) and not local.exists():
+        raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
+    project = replace(request.project, model=model)
+    found = find_local_files(local, replace(request, project=project))
+    spec = run_spec(found.runtime, found.run_files, RecordedFlags(project.access, request.needs, request.counts))
+    choice = replicas.choice_for(spec)
+
+    files = {file.name: file.size for file in found.files}
+    notes, warnings = list(found.notes), [*found.other_pythons, *found.warnings]
+    if choice.note:
+        notes.append(choice.note)
+    if choice.warning:
+        warnings.append(choice.warning)
+    if is_one_process(choice.replication, choice.counts) and not choice.counts.allow_only_one:
+        notes.append(f"if {model} already serves with replicas, it keeps them unless you add `--workers 1`")
+    return DeployPlan(found.runtime, files, dict(found.left_out), notes, warnings)

@@ -1,0 +1,340 @@
+# Client methods that deploy models, roll them out, and report on them.
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from idunno.base.errors import (
+    Conflict,
+    InvalidArgument,
+)
+from idunno.client import compat
+from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
+from idunno.client.deploy import removals
+from idunno.client.deploy.checking import checked_rule
+from idunno.client.deploy.request import DeployRequest, Listener, Rollout
+from idunno.client.deploy.setup_progress import reporting_setup
+from idunno.client.deploy.steps import run_deploy
+from idunno.client.deploy.waiting import until_deployed
+from idunno.client.serving.applications import applications_calling
+from idunno.client.serving.model_files import new_owner_in_words, owner_of
+from idunno.features.refusals.client import warn_of_changed_files
+from idunno.features.streams.api import STREAMS
+from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.kinds.repositories import Choices
+from idunno.models.runs.options import ProjectOptions, as_names, as_path
+from idunno.scheduler.api.applications import (
+    CONFIGURE,
+    PROMOTE,
+    STORED_MODEL,
+    ByVersion,
+    ConfigureModel,
+    ModelSettings,
+    PromoteVersion,
+    Removal,
+)
+from idunno.scheduler.api.calls import (
+    BATCH_SIZE,
+    GET_MODEL,
+    MODELS,
+    ROLLBACK,
+    UNDEPLOY,
+    BatchSize,
+    ByModel,
+    GetModel,
+    ListModels,
+    ModelInfo,
+    RollbackModel,
+    UndeployModel,
+)
+from idunno.scheduler.api.canary import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
+from idunno.scheduler.api.setup import RESTART, RESTART_S
+from idunno.wire.calls import Empty
+
+
+class Models(Base):
+    async def deploy(
+        self,
+        model: str,
+        path: str | os.PathLike[str] | object,
+        *,
+        example: Any = None,
+        expect: Any = None,
+        workers: int = 0,
+        batch_size: int = 0,
+        weight: float = 1.0,
+        workers_min: int = 0,
+        workers_max: int = 0,
+        api: str = "",
+        task: str = "",
+        quantize: str = "",
+        options: Mapping[str, object] | None = None,
+        canary: int = 0,
+        shadow: bool = False,
+        strict: bool = False,
+        must_answer: bool = False,
+        rule: CanaryRule | str | None = None,
+        reference: Any = None,
+        reference_exclude: Sequence[str] = (),
+        keep_owner: bool = False,
+        require: Sequence[str] | None = None,
+        device: str = "",
+        web: str = "",
+        route: str = "",
+        requirements: str | os.PathLike[str] | None = None,
+        groups: Sequence[str] = (),
+        extras: Sequence[str] = (),
+        relax: bool = False,
+        env: Mapping[str, str] | None = None,
+        env_file: str | os.PathLike[str] | None = None,
+        secrets: Sequence[str] = (),
+        network: Sequence[int] = (),
+        downloaded: Callable[[int, int], None] | None = None,
+        sent: Callable[[int, int], None] | None = None,
+        progress: Callable[[ModelInfo], None] | None = None,
+        told: Callable[[str], None] | None = None,
+    ) -> ModelInfo:
+        """Deploy the model at `path` under the name `model`, and wait until it is ready.
+
+        The previous version serves until then, and keeps serving if the new one fails to load.
+        `path` is a model folder, a model file (sent with the files that it references and the .toml
+        file of the same name), or a built-in example: "example:echo", "example:iris" or
+        "example:diabetes". `api` names the entry point if the model has several.
+
+        A project's folder is deployed as it is (`idunno docs your-project`). `web` names its
+        FastAPI or Flask app as "MODULE:NAME", and `route` a POST route without side effects, which
+        then takes rows. `requirements` is the file that lists its packages, and `groups` and
+        `extras` select dependency groups and extras in it. With `relax`, pins
+        without a wheel give way to the nearest releases. Its code gets the variables in `env`,
+        which every user can read, and as secrets those in `env_file` and those that `secrets`
+        names. It may connect to the TCP ports in `network`: see `idunno docs your-project`.
+
+        In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
+        some rows as `example`. It serves only if the cluster answers them as the object does: the
+        same labels, and numbers within 0.01 %, or a millionth of the largest output. The rows are
+        not stored: see `idunno docs fitted-objects`.
+
+        `expect` is a file or a DataFrame with rows, and with the outputs that your own environment
+        gave for them, in a column such as `prediction`. A model of any kind then serves only if it
+        reproduces them. These rows are not stored either: see `idunno docs new-versions`.
+
+        The string "hf:ORG/NAME[@REVISION]" names a model on the Hugging Face Hub, which this
+        machine downloads first. For such a model or its folder, `task` says what it does if its
+        files do not, `quantize` chooses smaller weights, such as "int8" or "Q4_K_M", and `options`
+        are settings of its kind.
+
+        The string "s3://BUCKET/KEY" names a file or a prefix, which this machine downloads too.
+        So it does "sdfs:NAME", and from MLflow "models:/NAME@ALIAS", "models:/NAME/VERSION" and
+        "runs:/ID/PATH" (`idunno docs mlflow`). The version records its `source`.
+
+        With "openai:URL[,URL...]", an admin deploys OpenAI-compatible servers that already run: see
+        `idunno docs openai-api`.
+
+        `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
+        the rows per task; with zero the scheduler chooses. `weight` is its relative share of the
+        throughput. With `canary`, the new version gets that percentage of the requests; as a
+        `shadow`, its outputs are only compared. `promote` or `rollback` ends the rollout, or the
+        cluster does by a `rule` (see `set_rule`). Drift is measured against the table `reference`,
+        without the columns in `reference_exclude` (see `set_reference`).
+
+        A web app has one process, unless `route`, several workers or its own files promise that it
+        works with replicas: see `idunno docs web-apps`.
+
+        It runs only on nodes that have all labels in `require`, and with `device="gpu"` on a GPU
+        (experimental, and only for admins). Both default to the model.toml, and then to the serving
+        version; `[]` and "cpu" lift them. Raises Conflict if no node fits.
+
+        A new version first answers recent rows of the serving one; `replay` of the response has the
+        result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
+        cannot be tried. With `must_answer`, it is refused if it fails all of them; that needs state
+        machine version 8.
+
+        An admin who deploys a version of another user's model becomes its owner, unless
+        `keep_owner` is set.
+
+        `downloaded(done, total)` and `sent(done, total)` are called with bytes, `progress` on every
+        state change, and `told` with notices about the model, which are logged by default. Raises
+        InvalidArgument, OSError, ModelFailed (with each worker's reason), DeadlineExceeded (it may
+        still succeed); for a download also NotFound, PermissionDenied, Unavailable and Exhausted.
+
+        >>> await cluster.deploy("digits", "digits.onnx")
+        """
+        request = DeployRequest(
+            model,
+            path,
+            api=api,
+            choices=Choices.of(task, quantize, options or {}),
+            project=ProjectOptions(
+                web=web,
+                route=route,
+                requirements=as_path(requirements),
+                groups=as_names(groups),
+                extras=as_names(extras),
+                relax=relax,
+                env=env or {},
+                env_file=as_path(env_file),
+            ),
+            counts=WorkerCounts(workers, workers_min, workers_max),
+            secrets=as_names(secrets),
+            ports=network,
+            needs=StatedNeeds.of(require, device),
+            batch_size=batch_size,
+            weight=weight,
+            rollout=Rollout(canary=canary, shadow=shadow, rule=rule, strict=strict, must_answer=must_answer),
+            keep_owner=keep_owner,
+            example=example,
+            expect=expect,
+            reference=reference,
+            reference_exclude=reference_exclude,
+        )
+        return await run_deploy(self, request, Listener(told, downloaded, sent, progress))
+
+    async def restart(self, model: str) -> list[str]:
+        """Replace a model's processes one by one, retry its failed workers, and return the nodes.
+
+        Raises ModelFailed if a new process does not load. The remaining ones then keep serving.
+
+        >>> await cluster.restart("churn")
+        """
+        await warn_of_changed_files(self, model, log.warning)
+        return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
+
+    async def rollback(self, model: str, to: int | None = None) -> ModelInfo:
+        """Roll back to the previous version, or to version `to`, and wait until it serves.
+
+        The current version serves until then. If a new version is loading or in a rollout, it is
+        aborted instead. Raises NotFound (no such version is kept), ModelFailed (with each worker's
+        reason), DeadlineExceeded (it may still succeed).
+
+        >>> (await cluster.rollback("digits")).version
+        """
+        deadline = self._deadline(DEPLOY_S)
+        if to is not None and to < 1:
+            raise InvalidArgument(f"there is no version {to}: versions start at 1")
+        owner = await owner_of(self, model)
+        await warn_of_changed_files(self, model, log.warning)
+        info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
+        async with reporting_setup(self.session, model, info.version, deadline, log.info, log.warning, ()):
+            info = await until_deployed(self, info, deadline, None)
+        if owner not in ("", info.owner):
+            log.warning("%s", new_owner_in_words(model, owner, info.owner))
+        return info
+
+    async def promote(self, model: str, percent: int = 100) -> ModelInfo:
+        """Promote a model's canary or shadow version, or give it `percent` of the requests.
+
+        With 0 it becomes a shadow. `rollback` aborts the rollout. Raises NotFound (there is no
+        rollout), Conflict (the version has failed).
+
+        >>> await cluster.deploy("digits", "digits.onnx", canary=10)
+        >>> await cluster.promote("digits")
+        """
+        deadline = self._deadline(DEPLOY_S)
+        owner = await owner_of(self, model)
+        if percent == 100:
+            await warn_of_changed_files(self, model, log.warning)
+        info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
+        info = await until_deployed(self, info, deadline, None)
+        if owner not in ("", info.owner):
+            log.warning("%s", new_owner_in_words(model, owner, info.owner, is_later=percent < 100))
+        return info
+
+    async def set_rule(self, model: str, rule: CanaryRule | str | None) -> None:
+        """Let the cluster promote or roll back a model's canary or shadow; None removes the rule.
+
+        A string such as "errors=1%,latency=50%,accuracy=2%,time=10m" says how much worse than the
+        stable version it may be, and the least time before a promotion. Raises NotFound (there is
+        no rollout), InvalidArgument (also for `accuracy` if the model keeps no predictions).
+
+        >>> await cluster.deploy("digits", "digits.onnx", canary=10)
+        >>> await cluster.set_rule("digits", idunno.CanaryRule(errors=0.01, latency=0.5))
+        """
+        request = SetCanaryRule(model, await checked_rule(self, model, rule), new_request())
+        await self._change_routes(SET_RULE, request)
+
+    async def canary(self, model: str) -> CanaryReport | None:
+        """Return how a model's canary stands against its rule, or else the last decision of a rule.
+
+        None: there is neither. Raises NotFound.
+
+        >>> await cluster.canary("digits")
+        """
+        return (await self._call(CANARY, GetCanary(model))).report
+
+    async def undeploy(
+        self, model: str, *, if_unused: bool = False, dry_run: bool = False, told: Callable[[str], None] | None = None
+    ) -> Removal:
+        """Delete a model with all its versions, and return what is deleted and what breaks.
+
+        Nothing goes to the trash. With `if_unused`, raises Conflict if an application, a stream or
+        a schedule that you can see calls the model. With `dry_run`, nothing changes. `told` is
+        called with a summary, which by default is logged if something breaks. Raises NotFound,
+        PermissionDenied, Conflict.
+
+        >>> (await cluster.undeploy("digits")).applications
+        """
+        removal = await self._removal(model)
+        users = removals.users_in_words(removal)
+        if if_unused and users:
+            raise Conflict(
+                f"{model} is used by {users}, so it stays: see `idunno app ls`, `stream ls` and `schedule ls`"
+            )
+        if not dry_run:
+            await self._change_routes(UNDEPLOY, UndeployModel(model, new_request()))
+            (told or (log.warning if users else log.info))(removals.in_words(removal))
+        return removal
+
+    async def _removal(self, model: str) -> Removal:
+        """Raises what an undeploy would raise, as far as the node can tell."""
+        await compat.check_undeploy(self, model)
+        stored = await self._call(STORED_MODEL, ByVersion(model))
+        applications = [one.name for one in await applications_calling(self, model)]
+        streams = (await self._call(STREAMS, Empty())).streams
+        schedules, models = (await compat.schedules(self)).schedules, {info.model for info in await self.models()}
+        return removals.removal_of(stored, applications, streams, schedules, models)
+
+    async def models(self, *, own: bool = False) -> list[ModelInfo]:
+        """List the models, sorted by name.
+
+        With `own`, return the connected node's view, which needs no quorum but may be stale.
+
+        >>> [row.model for row in await cluster.models() if row.state == "deployed"]
+        """
+        found: list[ModelInfo] = []
+        while True:
+            response = await self._call(MODELS, ListModels(found[-1].model if found else "", own))
+            found += response.models
+            if not response.more or not response.models:
+                return found
+
+    async def model(self, model: str) -> ModelInfo:
+        """Return the version, state and workers of a model. Raises NotFound.
+
+        >>> (await cluster.model("digits")).state
+        """
+        return await self._call(GET_MODEL, GetModel(model))
+
+    async def model_settings(self, model: str, version: int = 0) -> ModelSettings:
+        """Return the worker counts, batch size and weight of a version. Raises NotFound.
+
+        Version 0 means the serving version.
+
+        >>> (await cluster.model_settings("digits")).workers
+        """
+        return (await self._call(STORED_MODEL, ByVersion(model, version))).settings
+
+    async def configure(self, settings: ModelSettings) -> bool:
+        """Change the settings of a version without a deploy. Returns whether anything changed.
+
+        >>> await cluster.configure(idunno.ModelSettings("digits", version=1, workers=2))
+        """
+        return (await self._call(CONFIGURE, ConfigureModel(settings, new_request()))).changed
+
+    async def batch_size(self, model: str, batch_size: int) -> ModelInfo:
+        """Set the rows per task for a model's new tasks; with 0 the scheduler chooses.
+
+        >>> await cluster.batch_size("digits", 64)
+        """
+        return await self._call(BATCH_SIZE, BatchSize(model, batch_size, new_request()))

@@ -1,0 +1,93 @@
+"""The step of a deploy that decides how the version runs, and whether this cluster can run it."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.base.text import some_of
+from idunno.client import compat
+from idunno.client.connection.base import Base
+from idunno.client.deploy.checking import Checked
+from idunno.client.deploy.dropped import dropped_flags
+from idunno.client.deploy.finding import Source
+from idunno.client.deploy.request import DeployRequest
+from idunno.client.deploy.stored import serving_version, stored_spec
+from idunno.client.sources import models as sources
+from idunno.features.machines import client as machines
+from idunno.features.replicas import client as replicas
+from idunno.features.secrets.client.deploying import check_variables
+from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.web import WEB
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
+from idunno.scheduler.api.applications import StoredModel
+from idunno.scheduler.api.calls import GET_MODEL, GetModel
+
+
+@dataclass(frozen=True, slots=True)
+class VersionPlan:
+    """A version that is ready for its upload."""
+
+    request: DeployRequest
+    checked: Checked
+    source: Source
+    spec: RunSpec
+    needs: StatedNeeds  # as the version records them
+    replicas: replicas.Choice
+    dropped: list[str]
+
+
+async def plan_version(client: Base, request: DeployRequest, checked: Checked, source: Source) -> VersionPlan:
+    """Raises InvalidArgument, Incompatible, Conflict, PermissionDenied, OSError."""
+    found, resolved = source.found, source.resolved
+    await _check_keeps_app(client, request.model, found)
+    flags = RecordedFlags(checked.provisions.access, request.needs, request.counts)
+    spec = await asyncio.to_thread(run_spec, found.runtime, found.run_files, flags)
+    await asyncio.to_thread(check_variables, found, spec)
+
+    if machine_version := max(found.machine_version, spec.machine_version):
+        await client._check_upgraded(machine_version, "a web app" if spec.runtime == WEB else "this model")
+    found = await compat.with_installable_lock(client, found)
+    needs = await machines.of_model(
+        client, request.model, spec, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
+    )
+
+    serving = await serving_version(client, request.model)
+    _check_hides_env_file(found, serving)
+    dropped = await _dropped(client, serving, spec)
+    choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=not resolved.inherits_needs)
+    return VersionPlan(request, checked, replace(source, found=found), spec, needs, choice, dropped)
+
+
+async def _check_keeps_app(client: Base, model: str, found: FoundModel) -> None:
+    """Raises InvalidArgument if a forgotten option would replace an app by its bare model."""
+    with suppress(NotFound):  # the model is new
+        if found.app_commands and (await client._call(GET_MODEL, GetModel(model))).runtime == WEB:
+            raise InvalidArgument(
+                f"{model} is a web app, and this would replace it by a model of kind {found.runtime}. If you want that, "
+                f"deploy the model's file, or name the app in {IGNORE}. To serve the app:\n\n{found.app_commands}"
+            )
+
+
+def _check_hides_env_file(found: FoundModel, serving: StoredModel | None) -> None:
+    """Raises InvalidArgument if a forgotten --env-file would publish that file."""
+    if serving is None or not serving.access.env_file:
+        return
+    added = {file.name for file in found.files} - {file.path for file in serving.files}
+    if exposed := sorted(name for name in added if name.endswith(".env")):
+        raise InvalidArgument(
+            f"every user could read {some_of(exposed)}: add `--env-file FILE`, or name it in {IGNORE}"
+        )
+
+
+async def _dropped(client: Base, serving: StoredModel | None, spec: RunSpec) -> list[str]:
+    if serving is None:
+        return []
+    try:
+        return dropped_flags(await stored_spec(client, serving), spec)
+    except IdunnoError:  # this deploy replaces files that are lost
+        return []

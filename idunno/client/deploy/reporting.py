@@ -1,0 +1,124 @@
+"""The step of a deploy that tells its user what the loaded version has shown, and what it lacks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from idunno.base.errors import IdunnoError, Incompatible
+from idunno.base.text import some_of
+from idunno.client.connection.base import Base, Deadline
+from idunno.client.deploy.planning import VersionPlan
+from idunno.client.deploy.request import Listener, Rollout
+from idunno.client.serving.applications import applications_calling
+from idunno.client.serving.model_files import new_owner_in_words
+from idunno.client.serving.signatures import deploy_notices, stored_signature, vectors_notice
+from idunno.features.machines import client as machines
+from idunno.features.refusals.client import warn_of_refusals
+from idunno.features.replay.core import fails_all, in_words
+from idunno.models.hosted.web import WEB
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.launch import START_SINCE, Start
+from idunno.models.runs.spec import RunSpec
+from idunno.models.signature import Signature, takes_raw
+from idunno.scheduler.api.calls import VERSIONS, ByModel, ModelInfo
+
+UNTRIED: Final = "was not tried: it has loaded, but has answered no request"
+
+
+async def report_version(
+    client: Base, plan: VersionPlan, info: ModelInfo, former_owner: str, deadline: Deadline, listener: Listener
+) -> None:
+    model, rollout = plan.request.model, plan.request.rollout
+    if not former_owner:
+        await _report_awaiting(client, model, listener.warn)
+    elif info.owner != former_owner:
+        back = f"`idunno rollback {model}` returns it, and `idunno deploy --keep-owner` leaves it to {former_owner}"
+        listener.warn(f"{new_owner_in_words(model, former_owner, info.owner, is_later=rollout.is_trial)}; {back}")
+
+    signature = await stored_signature(client, model, info.version, deadline)
+    if signature is not None:
+        for text in deploy_notices(model, signature):
+            listener.warn(text)
+    await warn_of_refusals(client, model, info.version, listener.warn)
+    if text := await machines.gpu_warning(client, info, deadline):
+        listener.warn(text)
+
+    before = info.replay.against if info.replay is not None else await _predecessor(client, info, deadline)
+    if before and signature is not None and (signature.endpoints or signature.task):
+        old = await stored_signature(client, model, before, deadline)
+        if old is not None and (text := vectors_notice(model, before, old, info.version, signature)):
+            listener.warn(text)
+    _report_replay(info, before, rollout, listener)
+    if not plan.source.checks and (text := _untried_notice(info, signature, plan.spec)):
+        listener.inform(text)
+
+    for text in await last_warnings(client, plan.source.found, signature):
+        gap = "\n" if "\n" in text else ""
+        listener.warn(f"warning: {text}{gap}")
+
+
+def _report_replay(info: ModelInfo, predecessor: int, rollout: Rollout, listener: Listener) -> None:
+    if info.replay is None:
+        if predecessor:
+            listener.warn(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
+        return
+    if info.replay.passed:
+        listener.inform(f"version {info.version} {in_words(info.replay)}")
+        return
+    back = f"`idunno rollback {info.model}` goes back to version {info.replay.against}"
+    listener.warn(f"warning: version {info.version} {in_words(info.replay)}; {back}")
+    if rollout.must_answer and fails_all(info.replay):
+        listener.warn(
+            "it was not held back, because that begins with `idunno upgrade`: until then, use a strict deploy"
+        )
+
+
+async def _report_awaiting(client: Base, model: str, report: Callable[[str], None]) -> None:
+    with suppress(IdunnoError):  # the model is deployed all the same
+        if names := [one.name for one in await applications_calling(client, model) if model in one.awaited]:
+            report(
+                f"another user's {model} was part of {some_of(names)}; an application calls this one only after "
+                "its owner runs `idunno app set` again"
+            )
+
+
+async def _predecessor(client: Base, info: ModelInfo, deadline: Deadline) -> int:
+    """The newest earlier version that is kept; 0: there is none."""
+    with suppress(IdunnoError):  # the model is deployed all the same
+        if info.version > 1:
+            versions = (await client._call(VERSIONS, ByModel(info.model), deadline)).versions
+            return max((version for version in versions if version < info.version), default=0)
+    return 0
+
+
+def _untried_notice(info: ModelInfo, signature: Signature | None, spec: RunSpec) -> str:
+    """For a version without expected outputs: says so if no example or synthetic row has run."""
+    if signature is None or signature.example or info.replay is not None:  # a replay has its own report
+        return ""
+    is_code = signature.kind == WEB or (signature.kind == "python" and not signature.endpoints)
+    if not (is_code and (takes_raw(signature) or spec.ports)):
+        return ""
+    takes_rows = signature.kind != WEB or signature.route
+    how = "call it, or deploy with `--expect FILE`" if takes_rows else "call it to see that it works"
+    return f"version {info.version} {UNTRIED}; {how}"
+
+
+async def last_warnings(client: Base, found: FoundModel, signature: Signature | None) -> list[str]:
+    """What a deployed version lacks."""
+    own = [*found.other_pythons, *found.warnings]
+    if signature is None:
+        return own
+    if found.runtime != WEB:  # its worker knows only the Python of its lock
+        return [*(signature.differences or found.other_pythons), *found.warnings]
+    try:
+        await client._check_upgraded(START_SINCE, "its start")
+    except Incompatible:
+        return [*own, "until all nodes are upgraded, those of 0.5.0 ignore its command: see `idunno docs upgrade`"]
+    except IdunnoError:  # the model is deployed all the same
+        return own
+    start = (await asyncio.to_thread(lambda: found.run_files.launch)).start or Start()
+    of_the_worker = [line for line in signature.differences if line not in start.differences]
+    return [*of_the_worker, *found.warnings]

@@ -1,0 +1,74 @@
+"""What a deploy is asked to do, and whom it tells about its progress."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from idunno.client.connection.base import log
+from idunno.client.sources.provenance import Resolved
+from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.kinds.repositories import Choices
+from idunno.models.runs.options import ProjectOptions
+from idunno.scheduler.api.calls import ModelInfo
+from idunno.scheduler.api.canary import CanaryRule
+
+
+@dataclass(frozen=True, slots=True)
+class Rollout:
+    """How a new version takes over from the serving one."""
+
+    canary: int = 0
+    shadow: bool = False
+    rule: CanaryRule | str | None = None
+    strict: bool = False
+    must_answer: bool = False
+
+    @property
+    def is_trial(self) -> bool:
+        return bool(self.canary or self.shadow)
+
+
+@dataclass(frozen=True, slots=True)
+class DeployRequest:
+    """The arguments of `Cluster.deploy`, by subject. Commands and cluster files make one too."""
+
+    model: str
+    path: str | os.PathLike[str] | Resolved | object  # any other object is a fitted model
+    # What decides its files.
+    api: str = ""
+    choices: Choices = field(default_factory=Choices)
+    project: ProjectOptions = field(default_factory=ProjectOptions)
+    # What its record keeps.
+    secrets: Sequence[str] = ()
+    ports: Sequence[int] = ()
+    needs: StatedNeeds = field(default_factory=StatedNeeds)
+    counts: WorkerCounts = field(default_factory=WorkerCounts)
+    batch_size: int = 0
+    weight: float = 1.0
+    # How it begins to serve.
+    rollout: Rollout = field(default_factory=Rollout)
+    keep_owner: bool = False
+    # Tables, as files or in memory.
+    example: object = None
+    expect: object = None
+    reference: object = None
+    reference_exclude: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Listener:
+    """The callbacks of a deploy. Without `told`, its notices are logged."""
+
+    told: Callable[[str], None] | None = None
+    downloaded: Callable[[int, int], None] | None = None
+    sent: Callable[[int, int], None] | None = None
+    progress: Callable[[ModelInfo], None] | None = None
+
+    def inform(self, text: str) -> None:
+        (self.told or log.info)(text)
+
+    def warn(self, text: str) -> None:
+        (self.told or log.warning)(text)

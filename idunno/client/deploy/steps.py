@@ -1,0 +1,32 @@
+"""A deploy, as the sequence of its steps (docs/internals/deploy.md)."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+
+from idunno.client.connection.base import DEPLOY_S, Base
+from idunno.client.deploy.announcing import announce_plan
+from idunno.client.deploy.checking import check_request
+from idunno.client.deploy.finding import find_source
+from idunno.client.deploy.planning import plan_version
+from idunno.client.deploy.reporting import report_version
+from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files
+from idunno.client.deploy.waiting import await_version
+from idunno.scheduler.api.calls import ModelInfo
+
+
+async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
+    """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
+    checked = await check_request(client, request)
+    async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
+        source = await find_source(client, request, checked.provisions, listener, copies)
+        plan = await plan_version(client, request, checked, source)
+        announce_plan(plan, listener)
+        deadline = client._deadline(DEPLOY_S)
+        upload = await upload_files(client, plan, deadline, listener)
+    submitted = await submit_version(client, plan, upload, deadline, listener)
+    info = await await_version(client, plan, submitted.info, deadline, listener)
+    await report_version(client, plan, info, submitted.former_owner, deadline, listener)
+    await attach_reference(client, request, info.version, listener)
+    return info

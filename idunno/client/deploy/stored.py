@@ -1,0 +1,66 @@
+"""Reads a version that the cluster has, to compare a new one with it."""
+
+from __future__ import annotations
+
+import io
+
+from idunno.base.errors import InvalidArgument, NotFound
+from idunno.client.connection.base import Base
+from idunno.client.files.files import read_file
+from idunno.features.replicas import client as replicas
+from idunno.models import model_toml
+from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.kinds import FoundModel, Origin, origin_of
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.run_files import RunFiles
+from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
+from idunno.sdfs.core.block_id import block_id
+
+
+async def serving_version(client: Base, model: str) -> StoredModel | None:
+    """The version that a deploy would replace; None if the model is new."""
+    try:
+        return await client._call(STORED_MODEL, ByVersion(model))
+    except NotFound:
+        return None
+
+
+async def stored_spec(client: Base, stored: StoredModel) -> RunSpec:
+    """How a stored version runs."""
+    needs = StatedNeeds(stored.needs.labels, stored.needs.device)
+    flags = RecordedFlags(stored.access, needs, replicas.counts_of(stored))
+    return run_spec(stored.runtime, await stored_run_files(client, stored), flags)
+
+
+async def stored_run_files(client: Base, stored: StoredModel) -> RunFiles:
+    """The ENTRY and the model.toml of a version. Its requirements are not fetched."""
+    contents = {name: await stored_bytes(client, stored, name) for name in (ENTRY, model_toml.NAME)}
+    try:
+        model_toml.read(contents[model_toml.NAME])
+    except InvalidArgument:  # such a version has failed, and says why
+        contents[model_toml.NAME] = b""
+    return RunFiles(lambda name: contents[name] or None)
+
+
+async def origin_of_version(client: Base, stored: StoredModel | None) -> Origin:
+    content = await stored_bytes(client, stored, ENTRY) if stored is not None else b""
+    return origin_of(content) if content else Origin()
+
+
+async def stored_bytes(client: Base, stored: StoredModel, path: str) -> bytes:
+    """Of one of the version's files; b"" if it has none with this path."""
+    file = next((file for file in stored.files if file.path == path), None)
+    return b"" if file is None else await read_file(client, file.name, client._deadline(), file.version)
+
+
+def is_stored(found: FoundModel, stored: StoredModel) -> bool:
+    """Whether the version has exactly these files."""
+    blocks = {file.path: pieces for file, pieces in zip(stored.files, stored.blocks, strict=True)}
+    if blocks.keys() != {file.name for file in found.files}:
+        return False
+    for file in found.files:
+        with file.path.open("rb") if file.path is not None else io.BytesIO(file.content) as content:
+            if any(block_id(content.read(size)) != block for block, size in blocks[file.name]) or content.read(1):
+                return False
+    return True

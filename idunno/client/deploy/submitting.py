@@ -1,0 +1,103 @@
+"""The steps of a deploy that store a version's files, record and reference."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from idunno.base.errors import IdunnoError, Incompatible, from_code
+from idunno.client import compat
+from idunno.client.connection.base import Base, Deadline, new_request
+from idunno.client.deploy.conversions import convert
+from idunno.client.deploy.planning import VersionPlan
+from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.client.serving.model_files import discard_model, owner_of, put_model
+from idunno.client.serving.signatures import store_reference
+from idunno.client.sources.provenance import fingerprint_with
+from idunno.features.machines import client as machines
+from idunno.features.refusals.client import warn_of_changed_files
+from idunno.scheduler.api.calls import DEPLOY, DEPLOY_GUARDED, DeployModel, FileVersion, ModelInfo
+
+
+class Upload(NamedTuple):
+    """The stored files of a version that has no record yet."""
+
+    request_id: str
+    files: list[FileVersion]
+
+
+class Submitted(NamedTuple):
+    """A version that the scheduler has accepted."""
+
+    info: ModelInfo
+    former_owner: str  # "": the model is new
+
+
+async def upload_files(client: Base, plan: VersionPlan, deadline: Deadline, listener: Listener) -> Upload:
+    request_id = new_request()
+    files = await put_model(client, plan.request.model, request_id, plan.source.found, deadline, listener.sent)
+    return Upload(request_id, files)
+
+
+async def submit_version(
+    client: Base, plan: VersionPlan, upload: Upload, deadline: Deadline, listener: Listener
+) -> Submitted:
+    """Have the files converted if they need it, and record the version. A refusal deletes them."""
+    model = plan.request.model
+    if (conversion := plan.source.found.conversion) is not None:
+        upload = upload._replace(files=await convert(client, model, conversion, upload.files, listener.inform))
+        deadline.renew_default()
+    message = _message(plan, upload)
+    try:
+        owner = await owner_of(client, model)
+        if owner:
+            await warn_of_changed_files(client, model, listener.warn)
+        info = await client._call(DEPLOY_GUARDED if message.strict or message.rule else DEPLOY, message, deadline)
+    except IdunnoError as error:
+        await discard_model(client, upload.files, error)
+        if why := compat.lacks_kind(str(error), plan.spec.runtime):
+            raise Incompatible(f"{model} is not deployed, because the scheduler {why}") from None
+        raise
+    if text := machines.notice(info, plan.request.needs, plan.needs):
+        listener.inform(text)
+    return Submitted(info, owner)
+
+
+def _message(plan: VersionPlan, upload: Upload) -> DeployModel:
+    request, source, provisions = plan.request, plan.source, plan.checked.provisions
+    return DeployModel(
+        model=request.model,
+        runtime=plan.spec.runtime,
+        files=upload.files,
+        request=upload.request_id,
+        workers=plan.replicas.counts.wanted,
+        workers_min=plan.replicas.counts.minimum,
+        workers_max=plan.replicas.counts.maximum,
+        replication=plan.replicas.replication,
+        batch_size=request.batch_size,
+        weight=request.weight,
+        needs=plan.needs,
+        access=provisions.access,
+        sealed_env=provisions.env_file.sealed,
+        trial=request.rollout.canary if request.rollout.is_trial else None,
+        strict=request.rollout.strict,
+        must_answer=request.rollout.must_answer,
+        rule=plan.checked.rule,
+        has_example=bool(source.checks),
+        keep_owner=request.keep_owner,
+        source=source.origin,
+        fingerprint=fingerprint_with(provisions.fingerprint(source.fingerprint), request.needs, provisions.access),
+        followed=source.resolved.followed,
+        is_unattended=source.resolved.is_unattended,
+    )
+
+
+async def attach_reference(client: Base, request: DeployRequest, version: int, listener: Listener) -> None:
+    """Store the table against which the version's drift is measured, if the request has one."""
+    if request.reference is None:
+        return
+    model = request.model
+    try:
+        await store_reference(client, model, request.reference, version, request.reference_exclude, listener.warn)
+    except IdunnoError as error:
+        retry = f"`idunno drift {model} --version {version} --reference FILE` tries again"
+        raise from_code(error.code, f"{model} version {version} is deployed, but {error}; {retry}") from None

@@ -1,0 +1,108 @@
+"""The step of a deploy that waits until the workers have loaded the version, or says why not."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
+from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
+from idunno.client.deploy.planning import VersionPlan
+from idunno.client.deploy.request import Listener
+from idunno.client.deploy.setup_progress import reporting_setup
+from idunno.client.serving.failures import shortened
+from idunno.client.serving.signatures import deploy_notices
+from idunno.features.model_logs.client import last_output
+from idunno.features.notebook.client.gate import Gate
+from idunno.features.refusals.client import warn_of_refusals
+from idunno.models.kinds import FoundModel
+from idunno.models.runs.options import ProjectOptions
+from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
+
+FAILURE_CHARS: Final = 900
+"""The most of a failed deploy's reason, which ends with the last lines of a process."""
+
+
+async def await_version(
+    client: Base, plan: VersionPlan, info: ModelInfo, deadline: Deadline, listener: Listener
+) -> ModelInfo:
+    """Follow the installation, and run the checks. Raises ModelFailed, DeadlineExceeded."""
+    model, version, source = plan.request.model, info.version, plan.source
+    gate = Gate(client, model, version, deadline)
+    told = source.found.notes
+    async with reporting_setup(client.session, model, version, deadline, listener.inform, listener.warn, told):
+        deployed = until_deployed(client, info, deadline, listener.progress)
+        try:
+            info = await (gate.during(deployed, source.checks) if source.checks else deployed)
+        except IdunnoError as error:
+            if isinstance(error, ModelFailed):
+                await warn_of_refusals(client, model, version, listener.warn, error)
+                explain_failure(error, source.found, source.project)
+            if gate.signature is not None:  # a refused version stores none, but its warnings may name the cause
+                for text in deploy_notices(model, gate.signature):
+                    listener.warn(text)
+            raise
+    for text in gate.results:
+        listener.inform(f"version {info.version} {text}")
+    return info
+
+
+async def until_deployed(
+    client: Base, info: ModelInfo, deadline: Deadline, progress: Callable[[ModelInfo], None] | None
+) -> ModelInfo:
+    version = info.version
+    while True:
+        if progress is not None:
+            progress(info)
+        if info.version > version:
+            raise ModelFailed(f"{info.model} version {version} was replaced by version {info.version} meanwhile")
+        if info.state == "deployed":
+            await client._spread_news()
+            return info
+        if info.state == "failed":
+            why = shortened(_why(info), FAILURE_CHARS)
+            error = ModelFailed(f"{info.model} version {version} failed: {why}; correct that and deploy it again")
+            if printed := await last_output(client, info.model, version):
+                error.add_note(printed)
+            raise error
+        new = await client._poll(GET_MODEL, partial(GetModel, info.model, seen=info), deadline)
+        if new is None:
+            raise DeadlineExceeded(
+                f"{info.model} is not deployed after {deadline.total_s:g} s ({_waits(info)}); "
+                f"the deploy continues: see `idunno explain {info.model}`"
+            )
+        if new == info:
+            await asyncio.sleep(POLL_PAUSE_S)
+        info = new
+
+
+def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> None:
+    """Add what the version lacked to the error, and end it with the command to try next."""
+    pythons = [text for text in found.other_pythons if text not in str(error)]
+    lines = [f"warning: {text}" for text in (*pythons, *found.warnings)]
+    project = replace(project, env_file=project.env_file or found.unused_env_file)
+    relaxed = project.relaxed(str(error), found.app_commands)
+    if relaxed and found.app_commands:
+        lines = [line.replace(found.app_commands, relaxed) for line in lines]
+    elif relaxed:
+        lines.append(relaxed)
+    elif found.unused_env_file and not found.app_commands:
+        lines.append(project.command())
+    if lines:
+        error.args = ("\n".join([str(error), "", *lines]),)
+
+
+def _why(info: ModelInfo) -> str:
+    reasons = [f"{worker.node}: {worker.error}" for worker in info.workers if worker.error] or info.failures
+    return info.reason or "; ".join(reasons[:3]) or "no reason was given"
+
+
+def _waits(info: ModelInfo) -> str:
+    if not info.workers and info.reason:
+        return info.reason
+    ready = sum(worker.state == "ready" for worker in info.workers)
+    missing = [worker.node for worker in info.workers if worker.state != "ready"]
+    return f"{ready} of {len(info.workers)} workers ready" + (f", not {', '.join(missing[:5])}" if missing else "")

@@ -1,0 +1,1 @@
+"""How a version runs: what its deployer says, and the RunSpec that follows from it."""
