@@ -12,7 +12,7 @@ import click
 from idunno.base.text import some_of
 from idunno.cli.common import owners, render
 from idunno.cli.common.deployed import show_deployed
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, repeated, settings, stated
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, repeated, settings
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
 
@@ -92,7 +92,16 @@ def show_application(name: str) -> None:
 @click.option("--cache", type=Duration(), metavar="T", help="Cache the response to identical requests for this long.")
 @click.option("--durable", is_flag=True, help="Store each request, so that it survives node failures.")
 @repeated("--label", "labels", metavar="KEY=TEXT", help="Attach a label of your own; may be repeated.")
-def app_set(name: str, default: str | None, cache: float | None, labels: tuple[str, ...], **options: Any) -> None:
+def app_set(
+    name: str,
+    default: str | None,
+    cache: float | None,
+    labels: tuple[str, ...],
+    stages: tuple[str, ...],
+    latency_ms: float | None,
+    input_type: str | None,
+    durable: bool,
+) -> None:
     """Create or replace the application NAME. The output of each STAGE is the input of the next.
 
     \b
@@ -110,7 +119,14 @@ def app_set(name: str, default: str | None, cache: float | None, labels: tuple[s
         awaited = {model for one in await cluster.applications(name) for model in one.awaited}
         labelled = dict(label.partition("=")[::2] for label in labels)
         changed = await cluster.set_application(
-            name, default=_value(default), cache_s=math.ceil(cache or 0), labels=labelled, **stated(options)
+            name,
+            stages,
+            default=_value(default),
+            cache_s=math.ceil(cache or 0),
+            labels=labelled,
+            latency_ms=latency_ms or 0.0,
+            input_type=input_type or "",
+            durable=durable,
         )
         models, made = {info.model: info for info in await cluster.models()}, await cluster.application(name)
         if name in models:

@@ -53,7 +53,15 @@ def _shown(local: str) -> str:
 )
 @click.option("--list", "listed", is_flag=True, help="For a folder, list each stored file.")
 @click.option("--skip-unreadable", "skip", is_flag=True, help="For a folder, skip unreadable files.")
-def put(local: str, name: str, more: tuple[str, ...], listed: bool, skip: bool, **options: Any) -> None:
+def put(
+    local: str,
+    name: str,
+    more: tuple[str, ...],
+    listed: bool,
+    skip: bool,
+    write_quorum: int | None,
+    if_version: int | None,
+) -> None:
     """Store the file LOCAL as the next version of NAME. A folder is stored with everything below
     it; - is standard input.
 
@@ -65,9 +73,9 @@ def put(local: str, name: str, more: tuple[str, ...], listed: bool, skip: bool, 
         raise usage("put takes one LOCAL and one NAME; to store many files, put their folder: `idunno put FOLDER NAME`")
     give_back_large_blocks()
     if local != STREAM and Path(local).is_dir():
-        if options["if_version"] is not None:
+        if if_version is not None:
             raise usage("--if-version is for one file, not for a folder")
-        _put_folder(local, name, options["write_quorum"], listed=listed, skip=skip)
+        _put_folder(local, name, write_quorum, listed=listed, skip=skip)
         return
     if listed or skip:
         raise usage(f"{'--list' if listed else '--skip-unreadable'} needs a folder; {local} is a file")
@@ -80,9 +88,13 @@ def put(local: str, name: str, more: tuple[str, ...], listed: bool, skip: bool, 
     async def body(cluster: Cluster) -> PutResponse:
         with render.bar(name, in_bytes=True) as progress:
             if local != STREAM:
-                return await cluster.put(local, name, progress=progress, **options)
+                return await cluster.put(
+                    local, name, progress=progress, write_quorum=write_quorum, if_version=if_version
+                )
             with _standard_input() as stdin, naming("standard input"):
-                return await cluster.put(stdin, name, progress=progress, **options)
+                return await cluster.put(
+                    stdin, name, progress=progress, write_quorum=write_quorum, if_version=if_version
+                )
 
     response = work(body)
     _warn_degraded(response)

@@ -10,7 +10,7 @@ from contextlib import aclosing, asynccontextmanager
 from heapq import merge
 from io import BytesIO
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, Unpack
 
 import click
 
@@ -81,7 +81,8 @@ def infer(
     format: str | None,
     no_escape_formulas: bool,
     no_wait: bool,
-    **options: Any,
+    dry_run: bool,
+    **options: Unpack[datasets.JobOptions],
 ) -> None:
     """Run a batch job that passes INPUT through MODEL. That may be an application, written
     app:NAME if a model has its name too. The result of
@@ -98,7 +99,8 @@ def infer(
     """
     from idunno.jobs.urls import is_dataset_output
 
-    chosen, keep, keep_all = stated(options), options["keep"], options["keep_all"]
+    chosen = stated(options) | {"dry_run": dry_run}
+    keep, keep_all = options["keep"], options["keep_all"]
     if keep and keep_all:
         raise usage("give either --keep or --keep-all")
     if output is not None and is_dataset_output(output):

@@ -125,7 +125,14 @@ def _how_to_reach(path: Path) -> str:
     "--models", type=LOCAL, metavar="DIR", help="Deploy the models in DIR, and watch it for new or changed ones."
 )
 def up(
-    nodes: int | None, directory: str | None, port: int | None, http: int | None, models: str | None, **options: Any
+    nodes: int | None,
+    directory: str | None,
+    port: int | None,
+    http: int | None,
+    models: str | None,
+    serve: tuple[str, ...],
+    labels: tuple[str, ...],
+    restart: bool,
 ) -> None:
     """Start a cluster on this machine, or those of its nodes that are not running, and wait until
     it is ready.
@@ -137,7 +144,9 @@ def up(
 
     path = local_directory(directory)
     folder = None if models is None else model_folder.checked(models, path)
-    response = up_and_down.up(path, nodes, port, http, timeout_s=settings().timeout_s, **options)
+    response = up_and_down.up(
+        path, nodes, port, http, restart=restart, serve=serve, labels=labels, timeout_s=settings().timeout_s
+    )
     if folder is not None:
         response["models"] = model_folder.deploy_folder(path, folder)
     first = next((member["name"] for member in response["members"] if member["http"]), "")

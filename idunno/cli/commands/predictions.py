@@ -45,7 +45,8 @@ def predict(
     output: str | None,
     format: str | None,
     no_escape_formulas: bool,
-    **options: Any,
+    column: str,
+    params: dict[str, Any],
 ) -> None:
     """Send one request to MODEL, or to an application, and print one output on each line.
 
@@ -64,7 +65,7 @@ def predict(
     began = time.monotonic()
     on_chunk = None if no_stream or settings().json or target is not None else chunks.print
     try:
-        found = work(lambda cluster: cluster.predict(model, given, on_chunk=on_chunk, **options))
+        found = work(lambda cluster: cluster.predict(model, given, on_chunk=on_chunk, column=column, params=params))
     finally:
         chunks.end_line()
     if found.request:

@@ -55,7 +55,16 @@ def token() -> None:
     help="With --allow: a model, an application, or a pattern such as 'shop-*'. Repeat it for several.",
 )
 @click.option("--expires", type=Age(), metavar="TIME", help="A key's lifetime, such as 90d. [default: until revoked]")
-def token_new(role: str | None, ttl: float | None, user: str | None, name: str | None, **limits: Any) -> None:
+def token_new(
+    role: str | None,
+    ttl: float | None,
+    user: str | None,
+    name: str | None,
+    rate: int | None,
+    allow: tuple[str, ...],
+    models: tuple[str, ...],
+    expires: float | None,
+) -> None:
     """Create a token, or an HTTP API key. A key has all rights of its user, unless --allow and
     --model limit it. The secret is shown only once: the cluster keeps only its hash."""
     if user is not None:
@@ -63,11 +72,11 @@ def token_new(role: str | None, ttl: float | None, user: str | None, name: str |
             raise click.UsageError("an HTTP API key takes --expires instead of --ttl, and cannot have the role node")
         if name is not None:
             raise click.UsageError("--name is for a token to log in with; --http names the user of a key")
-        _new_key(user, role or "", **limits)
+        _new_key(user, role or "", rate, allow, models, expires)
         return
-    if limits["allow"] or limits["models"] or limits["expires"] is not None:
+    if allow or models or expires is not None:
         raise click.UsageError("--allow, --model and --expires are for API keys: add --http NAME; a token takes --ttl")
-    if role is None or limits["rate"] is not None:
+    if role is None or rate is not None:
         raise click.UsageError("give --role ROLE for a token, or --http NAME for an API key")
     response = work(lambda cluster: cluster.new_token(role, ttl_s=max(1, round(ttl or TOKEN_TTL_S)), name=name or ""))
 

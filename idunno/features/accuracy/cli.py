@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypedDict, Unpack
 
 import click
 
@@ -20,6 +20,15 @@ DAYS_SHOWN: Final = 14
 """Lines, each for one day and version. `--json` has all."""
 
 
+class TrackOptions(TypedDict):
+    """The options of `track`; None: not given."""
+
+    days: int | None
+    megabytes: int | None
+    output_name: str | None
+    threshold: float | None
+
+
 @command("track", section=Section.MODELS, brief="keep predictions", example="idunno track churn classification")
 @click.argument("model", type=MODEL)
 @click.argument("task", type=click.Choice(["classification", "regression", "off"]))
@@ -27,7 +36,7 @@ DAYS_SHOWN: Final = 14
 @click.option("--megabytes", type=Count(min=1), metavar="N", help="Beyond N MB, the oldest expire. [default: 256]")
 @click.option("--output-name", type=TEXT, metavar="NAME", help="The output to compare, if the model has several.")
 @click.option("--threshold", type=float, metavar="X", help="A score of X or more is class 1, and a lower one class 0.")
-def track(model: str, task: str, **options: Any) -> None:
+def track(model: str, task: str, **options: Unpack[TrackOptions]) -> None:
     """Keep the predictions of MODEL from now on, so that `idunno feedback` can compare them with
     true labels. MODEL may be an application, written app:NAME if a model has its name too.
 
@@ -60,7 +69,16 @@ async def _is_hidden_model(cluster: Cluster, name: str) -> bool:
 @click.option("--job", type=TEXT, metavar="JOB", help="The job, if several have kept the key.")
 @click.option("--new-classes", is_flag=True, help="Count a class that the model does not have as a mistake.")
 @click.pass_context
-def feedback(ctx: click.Context, /, model: str, file: str, **options: Any) -> None:
+def feedback(
+    ctx: click.Context,
+    /,
+    model: str,
+    file: str,
+    column: str | None,
+    key: tuple[str, ...],
+    job: str | None,
+    new_classes: bool,
+) -> None:
     """Compare predictions of MODEL with the true labels in FILE, a table; `-` reads standard input.
 
     FILE has the column `request`, with the ids of responses, and `row` if a request had several.
@@ -70,7 +88,10 @@ def feedback(ctx: click.Context, /, model: str, file: str, **options: Any) -> No
 
     async def body(cluster: Cluster) -> tuple[Feedback, Accuracy]:
         labels = sys.stdin.buffer if file == "-" else file
-        return await cluster.feedback(model, labels, **stated(options)), await cluster.accuracy(model)
+        found = await cluster.feedback(
+            model, labels, column=column or "", key=key, job=job or "", new_classes=new_classes
+        )
+        return found, await cluster.accuracy(model)
 
     found, accuracy = work(body)
     if found.note:

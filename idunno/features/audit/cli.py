@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Count, Moment, Section, command, settings, stated
+from idunno.cli.common.options import TEXT, Count, Moment, Section, command, settings
 from idunno.cli.common.running import note, result, work
 
 SHOWN: Final = 50
@@ -26,7 +26,14 @@ SHOWN: Final = 50
 @click.option(
     "--limit", type=Count(min=1), metavar="N", help=f"The newest N. [default: {SHOWN} on a terminal, else all]"
 )
-def audit(limit: int | None, **filters: Any) -> None:
+def audit(
+    user: str | None,
+    object: str | None,
+    action: str | None,
+    since_ms: int | None,
+    until_ms: int | None,
+    limit: int | None,
+) -> None:
     """List the changes to the cluster, the oldest first.
 
     Admins see all of them. Users see their own actions, and what was done to their objects.
@@ -34,7 +41,7 @@ def audit(limit: int | None, **filters: Any) -> None:
     from idunno.features.audit.api import AuditQuery
     from idunno.features.audit.client import read_entries
 
-    query = AuditQuery(**stated(filters))
+    query = AuditQuery(user=user or "", object=object or "", action=action or "", since_ms=since_ms, until_ms=until_ms)
     is_cut = limit is None and sys.stdout.isatty() and not settings().json
     entries = work(lambda cluster: read_entries(cluster, query, SHOWN if is_cut else limit))
     columns = ["time", "actor", "key", "action", "object", "detail"]

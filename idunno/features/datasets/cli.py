@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict
 
 import click
 
@@ -75,6 +75,30 @@ dataset_options: Final = together(
     ),
 )
 """Adds the options that only dataset jobs have. They are arguments of `Cluster.infer`."""
+
+
+class JobOptions(TypedDict):
+    """The options that `infer` and `schedule add` share, with those of `dataset_options`."""
+
+    batch_size: int | None
+    keep: list[str]
+    keep_all: bool
+    column: str
+    names: list[str]
+    params: dict[str, Any]
+    retain: float | None
+    include: tuple[str, ...]
+    exclude: tuple[str, ...]
+    where: tuple[str, ...]
+    keep_history: bool
+    schema: dict[str, str]
+    per_file: bool
+    all: bool
+    retry_errors: bool
+    check_paths: bool
+    max_errors: str | None
+    delete: bool
+    share_results: bool
 
 
 def refuse_options() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Unpack
 
 import click
 
@@ -16,6 +16,17 @@ from idunno.features.datasets import cli as datasets
 
 if TYPE_CHECKING:
     from idunno.features.schedules.api import ScheduleInfo
+
+
+class ScheduleOptions(datasets.JobOptions):
+    """The arguments and options of `schedule add`; None: not given."""
+
+    model: str
+    data: str
+    output: str
+    cron: str
+    time_zone: str | None
+    format: str | None
 
 
 @group("schedule", section=Section.JOBS, brief="recurring dataset jobs", example="idunno schedule ls")
@@ -48,7 +59,7 @@ def schedule() -> None:
 @formulas_option
 @retain_option
 @datasets.dataset_options
-def add(name: str, no_escape_formulas: bool, **options: Any) -> None:
+def add(name: str, no_escape_formulas: bool, **options: Unpack[ScheduleOptions]) -> None:
     """Create or update the schedule NAME, which passes INPUT through MODEL as `idunno infer` does.
 
     It runs with the rights of whoever changed it last, and with the serving version. Runs never

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypedDict, Unpack
 
 import click
 
@@ -12,6 +12,17 @@ from idunno.cli.common.running import result, work
 
 if TYPE_CHECKING:
     from idunno.features.streams.api import StreamInfo
+
+
+class StreamOptions(TypedDict):
+    """The options of `stream add`; None: not given."""
+
+    source: str
+    target: str
+    dead_letters: str | None
+    group: str | None
+    start: str | None
+    max_failures: int | None
 
 
 @group("stream", section=Section.JOBS, brief="models between topics", example="idunno stream ls")
@@ -46,7 +57,7 @@ def stream() -> None:
     metavar="N",
     help="Wait if the model fails on more than N messages in a row; 0: never. [default: 100]",
 )
-def add(name: str, model: str, **options: Any) -> None:
+def add(name: str, model: str, **options: Unpack[StreamOptions]) -> None:
     """Create or update the stream NAME, which sends each message of a topic to a model or
     application, and writes the responses to another topic.
 

@@ -2,12 +2,12 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from idunno.cli.common import owners, render
-from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings, stated
+from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings
 from idunno.cli.common.running import note, result, usage, work
 
 if TYPE_CHECKING:
@@ -42,7 +42,17 @@ if TYPE_CHECKING:
 @click.option("--no-wait", is_flag=True, help="Print the training's id and return.")
 @owners.KEEP_OWNER
 @owners.YES
-def train(name: str, more: tuple[str, ...], data: tuple[str, ...], no_wait: bool, yes: bool, **options: Any) -> None:
+def train(
+    name: str,
+    more: tuple[str, ...],
+    data: tuple[str, ...],
+    no_wait: bool,
+    yes: bool,
+    script: str,
+    requirements: str | None,
+    time_limit_s: float | None,
+    keep_owner: bool,
+) -> None:
     """Run a script on a worker, in the sandbox, and deploy the model that it writes as NAME.
 
     The script must write a file or folder called NAME, with any suffix. The training keeps running
@@ -50,12 +60,21 @@ def train(name: str, more: tuple[str, ...], data: tuple[str, ...], no_wait: bool
     """
     if more and not data:
         raise usage(f"{more[0]} belongs to no option: write --data before it")
-    if not (yes or options["keep_owner"]):
+    if not (yes or keep_owner):
         owners.ask_before_taking(name)
 
     async def body(cluster: Cluster) -> TrainingInfo:
         with render.bar(f"{name}: sending", in_bytes=True) as sent:
-            info = await cluster.train(name, data=[*data, *more], wait=False, sent=sent, **stated(options))
+            info = await cluster.train(
+                name,
+                script,
+                data=[*data, *more],
+                wait=False,
+                sent=sent,
+                requirements=requirements,
+                time_limit_s=time_limit_s or 0.0,
+                keep_owner=keep_owner,
+            )
         if no_wait:
             return info
         note(f"to stop it: idunno cancel {info.training}")
