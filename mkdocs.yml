@@ -122,6 +122,7 @@ nav:
       - internals/architecture.md
       - internals/node.md
       - internals/gateway.md
+      - internals/web-request.md
       - internals/runner.md
       - internals/tree-kernel.md
       - internals/worker.md

@@ -45,6 +45,7 @@ from idunno.gateway.inference.core.request import InferenceRequest, Stopping
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.rpc.requests import RpcRequests
+from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.reader_process import ReaderProcess
 from idunno.gateway.server import HttpServer
 from idunno.ipc.packets import Packets
@@ -92,10 +93,12 @@ class Process:
         self.service.kept.send = lambda model, chunk: link.respond(Kept(model), [chunk])
         self._link, self._keys = link, Keys(link.report_key)
         self._servers: list[HttpServer] = []
+        self._host_names = HostNames()
         self._tasks = Tasks(self.fail)
 
     def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None:
         self.dispatcher.node, self.dispatcher.inbound.address = listen.node, listen.peer_address
+        self._host_names = HostNames(listen.own_names)
         for address, listener in zip(listen.addresses, sockets, strict=True):
             tls = None
             if address.is_open:
@@ -108,6 +111,7 @@ class Process:
                 address=address,
                 service=self.service,
                 keys=self._keys,
+                host_names=self._host_names,
                 read_large=self.reader.read,
                 connect=self._link.connect,
                 share=len(sockets),
@@ -159,6 +163,14 @@ class Process:
         self.service.clashes = frozenset(routes.clashes)
         self.dispatcher.inbound.retain_nodes(routes.nodes)
         self.dispatcher.outbound.retain_nodes(routes.nodes)
+        self._change_host_names(routes)
+
+    def _change_host_names(self, routes: Routes) -> None:
+        has_other_hosts = self._host_names.assign(routes.hosts)
+        has_other_models = self._host_names.change_models([route.model for route in routes.changed], routes.gone)
+        if has_other_hosts or has_other_models:
+            for server in self._servers:
+                server.host_names_changed()
 
     def _stats(self, message: GetStats) -> ControlResponse:
         if message.health:

@@ -36,6 +36,8 @@ from idunno.gateway.protocols.oip.repository import Repository
 from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
+from idunno.gateway.protocols.web.core.hosts import HostNames
+from idunno.gateway.protocols.web.host_routes import HostRouter
 from idunno.gateway.protocols.web.routes import WebRouter
 from idunno.wire.calls import Role
 
@@ -46,7 +48,8 @@ NATIVE_ADDRESS: Final = Address()
 
 class HttpServer(Server):
     """`hosts`: names by which this machine may be addressed, besides localhost and its addresses.
-    `share`: how many servers share the memory and descriptors of this process."""
+    `host_names`: those of web apps. `share`: how many servers share the memory and descriptors of
+    this process."""
 
     def __init__(
         self,
@@ -58,6 +61,7 @@ class HttpServer(Server):
         address: Address = NATIVE_ADDRESS,
         service: InferenceService | None = None,
         keys: Keys | None = None,
+        host_names: HostNames | None = None,
         read_large: ReadLarge = read_here,
         connect: Connect = no_node,
         own_user: OwnUser = own_user,
@@ -106,13 +110,15 @@ class HttpServer(Server):
             router = _keys_optional(access, routes, guard)
         router = with_api_keys(until_caught_up(backend, _keys_optional(access, early, guard), router))
         is_web_app = address.protocol.startswith(WEB_APP)
-        if is_web_app or not address.protocol or address.protocol.startswith(MLFLOW):
+        if is_web_app or address.has_own_routes:
             web = WebRouter(service, access, address, guard)
             router, self.routes = web if is_web_app else web.before(router), [*routes, web.route]
+        router = cors.with_preflights(origins, router)
+        self._by_host = HostRouter(service, access, address, host_names or HostNames(hosts), router)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 10
         super().__init__(
-            cors.with_preflights(origins, router),
+            router if is_web_app else self._by_host.route,
             wall_time,
             connections_max=max(1, (descriptors - OTHER_DESCRIPTORS) // share),
             # However many addresses there are, each has room for the largest body.
@@ -124,11 +130,17 @@ class HttpServer(Server):
         if refusal is request.refusal and not is_web_app:
             self._site.below = openai_errors.PREFIX, chat_errors.refusal
             self._site.upload_path = UPLOAD_PATH.encode()
+            self._site.is_app_host = self._by_host.is_app_host
         self._site.store_durable = None if connect is no_node else durable.submit
         if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.connection import GrpcConnection
 
             self._connection = GrpcConnection
+
+    def host_names_changed(self) -> None:
+        """Drop all that was decided by the former names."""
+        self._by_host.forget()
+        self._site.forget_heads()
 
 
 def _keys_optional(access: Access, routes: list[HttpRoute], guard: Guard) -> request.Router:

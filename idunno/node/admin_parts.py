@@ -41,6 +41,8 @@ class AdminParts(Parts):
         report = OwnReport(
             name, platform, self.driver, self.proofs, None if self.serving is None else self.serving.gateway
         )
+        if self.serving is not None:
+            report.address_problems = self.serving.problems
         self.health = HealthExchange(self.context, report)
         statuses = StatusService(
             self.context,

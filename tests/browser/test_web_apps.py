@@ -65,7 +65,7 @@ def test_a_page_works_at_its_own_address_and_cannot_act_on_the_gateways(page, tm
         for script in FORBIDDEN:
             assert page.run(f"(async () => {script})().then(() => false, () => true)"), script
         page.click("button")
-        page.shows("web:shop@", "body")
+        page.shows("shop.localhost", "body")
         assert cookies() == signed_in
 
         page.open(f"{own}?{overwrite}", "#cookies")

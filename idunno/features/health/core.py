@@ -13,7 +13,7 @@ from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
 
 REPORTED_KINDS: Final = frozenset(
     ("model-failing", "model-setup", "drift", "certificate", "system-limit", "gateway", "consensus")
-)
+) | {"public-address", "host-name"}
 PER_KIND_MAX: Final = 100
 """The most entries of one kind that a message carries."""
 ERROR_CHARACTERS_MAX: Final = 500

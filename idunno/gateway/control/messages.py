@@ -38,6 +38,8 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
     """The path of its private key."""
     peer_address: tuple[str, int] = msgspec.field(default=("127.0.0.1", 0), name="place")
     """Host and port for the gateways of other nodes; 0: any free port."""
+    own_names: list[str] = []
+    """All host names of this node, including `hosts`. None of them leads to a web app."""
 
 
 GRPC: Final = "grpc"
@@ -64,11 +66,23 @@ class Address(msgspec.Struct, frozen=True):
     trusted_proxies: str = "127.0.0.1"
     """As `http_trusted_proxies` in node.toml."""
 
+    @property
+    def has_own_routes(self) -> bool:
+        """Whether it serves idunno's own routes, and so all web apps."""
+        return not self.protocol or self.protocol.startswith(MLFLOW)
+
 
 class ValidKeys(msgspec.Struct, frozen=True, tag="keys"):
     """All API keys that are not revoked. They replace those sent before."""
 
     keys: list[Key]
+
+
+class AppHost(msgspec.Struct, frozen=True):
+    """What a host name leads to."""
+
+    model: str
+    is_public: bool = False
 
 
 class Routes(msgspec.Struct, frozen=True, tag="routes"):
@@ -87,6 +101,8 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     """All aliases that hide a name of another owner, each with that name."""
     absent: list[str] = []
     """The members that the roster does not list as present."""
+    hosts: dict[str, AppHost] = {}
+    """All host names that are assigned to models."""
 
 
 class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):

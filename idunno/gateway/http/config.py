@@ -11,6 +11,8 @@ UNREAD_BYTES_MAX: Final = 64 * 1024
 """A refused request keeps its connection if no more than this is left of its body."""
 STRANGER_BYTES_MAX: Final = 1024
 """The limit on a body that is read without a valid key. No health check needs more."""
+PUBLIC_SMALL_BYTES: Final = 16 * 1024
+"""At a public host name, a larger body is refused while other requests hold half of the memory."""
 IN_FLIGHT_MAX: Final = 64
 """Pipelined requests per connection. A client that sends more at once gets responses to this many,
 and is then disconnected."""

@@ -23,7 +23,7 @@ import httptools
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, InternalError, InvalidArgument, TooLarge
 from idunno.gateway.http import config, cors
 from idunno.gateway.http.errors import HeadTooLarge, TooSlow
-from idunno.gateway.http.request import JSON, REASONS, Handler, Request, Siblings
+from idunno.gateway.http.request import JSON, PUBLIC_HOST, REASONS, Handler, Request, Siblings
 from idunno.gateway.http.site import Site
 from idunno.gateway.http.uploads import BUFFER_BYTES, Upload
 
@@ -216,6 +216,8 @@ class Connection(asyncio.Protocol):
             return None  # see _without_upgrade
         if not request.target.startswith(b"/") and (url := _absolute(request.target)):  # RFC 9112, 3.2.2
             headers[b"host"], request.target = url[1], b"/" + url[2]
+            if request.lines:
+                request.lines = [(b"host", url[1]), *(line for line in request.lines if line[0] != b"host")]
         if self._parser.get_http_version() == "1.0":
             headers[HTTP_1_0] = b""
         size = int(headers.get(b"content-length", 0))
@@ -236,7 +238,7 @@ class Connection(asyncio.Protocol):
             request.upload = Upload(self._on_upload_full)
             self.hold(request, BUFFER_BYTES)
             request.handle(request.handler)
-        elif size and not self.site.is_public:
+        elif size and not request.is_public:
             if self.site.memory.take(size):
                 request.size = size
             else:
@@ -249,9 +251,9 @@ class Connection(asyncio.Protocol):
 
     def _is_upload(self, request: Request) -> bool:
         path = request.target.partition(b"?")[0].rstrip(b"/")
-        return (
-            request.method == b"POST" and path == self.site.upload_path and b"content-encoding" not in request.headers
-        )
+        if request.method != b"POST" or path != self.site.upload_path or b"content-encoding" in request.headers:
+            return False
+        return not self.site.is_app_host(request.headers.get(b"host", b""))
 
     def on_body(self, part: bytes) -> None:
         request = self._incoming
@@ -272,8 +274,12 @@ class Connection(asyncio.Protocol):
             request.size = self._body_bytes
             if self._body_bytes > config.BODY_BYTES_MAX:
                 self._fail(_body_too_large())
-            elif memory.is_full:
+            elif memory.is_full or (request.size > config.PUBLIC_SMALL_BYTES and self._crowds_out_others(request)):
                 self._fail(Exhausted("too many request bytes are in flight: try again later"))
+
+    def _crowds_out_others(self, request: Request) -> bool:
+        """Strangers at a public host share this address's memory with callers who have keys."""
+        return PUBLIC_HOST in request.headers and not self.site.memory.is_half_free_without(request.size)
 
     def on_message_complete(self) -> None:
         request = self._incoming
@@ -327,8 +333,7 @@ class Connection(asyncio.Protocol):
             return
         site, raw = self.site, data[: end - len(_HEAD_END)]
         if len(site.heads) >= HEADS_KEPT:
-            site.heads.clear()
-            site.siblings.clear()
+            site.forget_heads()
         siblings = site.siblings.setdefault(_CONTENT_LENGTH.sub(b"", raw), Siblings())
         site.heads[raw] = Head(request.method, request.target, headers, request.handler, size, siblings)
 

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.gateway.http.request import TEXT, Handler, Request, Router
+from idunno.gateway.http.request import PUBLIC_HOST, TEXT, Handler, Request, Router
 
 PREFLIGHT: Final = (
     b"access-control-allow-methods: *\r\n"
@@ -38,6 +38,8 @@ def parse_origins(text: str) -> list[str]:
 
 def response_headers(origins: Collection[bytes], headers: Mapping[bytes, bytes]) -> bytes:
     """For every response of a server that has `origins`, to a request with these headers."""
+    if PUBLIC_HOST in headers:  # there the app decides
+        return b""
     if (origin := headers.get(b"origin", b"")) not in origins:
         return b"vary: origin\r\n"
     return b"vary: origin\r\naccess-control-allow-origin: %b\r\naccess-control-expose-headers: *\r\n" % origin

@@ -14,7 +14,7 @@ from typing import Final
 from idunno.base.errors import PermissionDenied
 from idunno.gateway.http.request import Request
 
-_host: Final = re.compile(r"(\[[0-9a-f:.]+\]|[^:\[\]]+)(:\d+)?").fullmatch
+_host: Final = re.compile(r"(\[[0-9a-f:.]+\]|[\w.-]+)(:\d*)?").fullmatch
 
 
 class Guard:
@@ -29,13 +29,12 @@ class Guard:
         """Raises PermissionDenied."""
         if self._is_any or b"host" not in headers:  # only HTTP/1.0 may lack it, and no browser speaks that
             return
-        host = headers[b"host"].decode("latin-1").lower()
-        found = _host(host)
-        name = found[1].strip("[]").rstrip(".") if found else ""
-        if name not in self._names and not _is_address(name):
+        name = host_name(headers[b"host"])
+        if name not in self._names and not is_address(name):
+            host = headers[b"host"].decode("latin-1").lower()
             raise PermissionDenied(
                 f"{host[:80]!r} is not a name of this server: use localhost or its address, or add it to "
-                "`http_names` in node.toml"
+                "`http_names` in node.toml; a web app gets a name with `idunno config NAME --host`"
             )
 
     def check_origin(self, request: Request) -> None:
@@ -53,7 +52,13 @@ def check_page(headers: Mapping[bytes, bytes], what: str = "this server") -> Non
         raise PermissionDenied(f"pages from {page} may not use {what}")
 
 
-def _is_address(name: str) -> bool:
+def host_name(header: bytes) -> str:
+    """The name in a Host header: in lower case, without port and trailing dot. "" if invalid."""
+    found = _host(header.decode("latin-1").strip(" \t").lower())
+    return found[1].strip("[]").rstrip(".") if found else ""
+
+
+def is_address(name: str) -> bool:
     try:
         ip_address(name)
     except ValueError:

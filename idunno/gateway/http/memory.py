@@ -24,6 +24,9 @@ class Memory:
     def has_room_for_strangers(self) -> bool:
         return self.used < self._max // 4
 
+    def is_half_free_without(self, size: int) -> bool:
+        return self.used - size <= self._max // 2
+
     def take(self, size: int) -> bool:
         """Reserve `size` bytes if there is room. Returns whether there was."""
         used = self.used + size

@@ -25,6 +25,12 @@ JSON: Final = b"application/json"
 """Without a charset: some clients show an error's text only for exactly this type."""
 TEXT: Final = b"text/plain; charset=utf-8"
 RETRY_AFTER: Final = b"retry-after: 1\r\n"
+BASIC_CHALLENGE: Final = b'www-authenticate: Basic realm="idunno: any user name, and your key as the password"\r\n'
+APP_HOST: Final = b":app"
+"""Marks the headers of a request for a web app's host name, and is cached with them. No real header
+has this name."""
+PUBLIC_HOST: Final = b":public"
+"""A second mark, if that host needs no key."""
 _STATUSES: Final = (200, 201, 202, 303, 307, 400, 401, 403, 404, 405, 408, 409, 415, 429, 431, *range(500, 505), 507)
 REASONS: Final = {status: HTTPStatus(status).phrase.encode() for status in _STATUSES} | {
     413: b"Content Too Large",  # Python has this name and the next only from 3.13 on
@@ -104,11 +110,13 @@ class Request:
     def _refuse(self, error: IdunnoError) -> None:
         if not self.is_over:
             site, headers = self.connection.site, b""
-            if site.below is not None and self.target.startswith(site.below[0]):
+            is_for_app = APP_HOST in self.headers
+            if site.below is not None and not is_for_app and self.target.startswith(site.below[0]):
                 status, body, kind, headers = site.below[1](self, error)
             else:
                 status, body, kind = self.connection.refusal(error)
-            self.respond(body, status, kind, headers + error_headers(error))
+            headers += BASIC_CHALLENGE if is_for_app and status == 401 else error_headers(error)
+            self.respond(body, status, kind, headers)
 
     def handle(self, handler: Handler) -> None:
         """Call `handler`, and respond with the error that it raises."""
@@ -130,6 +138,11 @@ class Request:
     def server_is_stopping(self) -> bool:
         """Clients should go to another node."""
         return self.connection.site.is_unready
+
+    @property
+    def is_public(self) -> bool:
+        """Whether it is for a web app that anyone may call here."""
+        return self.connection.site.is_public or PUBLIC_HOST in self.headers
 
     @property
     def is_stranger(self) -> bool:

@@ -27,6 +27,7 @@ class Site:
         # A prefix of paths with errors of their own, which have further headers.
         self.below: tuple[bytes, Callable[[Request, IdunnoError], tuple[int, bytes, bytes, bytes]]] | None = None
         self.upload_path: bytes | None = None  # its handler reads a large POST while it arrives, and limits it
+        self.is_app_host: Callable[[bytes], bool] = lambda host: False  # at such a Host, that path is the app's
         self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
         self.origins: frozenset[bytes] = frozenset()  # whose pages may read responses
         self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
@@ -38,6 +39,11 @@ class Site:
         self.is_stopping = False  # no connection is accepted any more
         self.drained = asyncio.Event()  # set when a stopping server has no connection left
         self.set_time(0.0, "")
+
+    def forget_heads(self) -> None:
+        """Route the next requests anew, also on open connections."""
+        self.heads.clear()
+        self.siblings.clear()
 
     def set_time(self, now: float, date: str) -> None:
         """`now`: the loop's time, accurate to SWEEP_S. `date`: the Date header."""

@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
+from idunno.coordinator.api import Attention
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
 from idunno.gateway.control.messages import GRPC, WEB_APP, Address, Listen, Readiness
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.tls import http_context
-from idunno.gateway.protocols.web.core.public import why_not_public
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
 from idunno.node.gateway.addresses import Addresses, HttpAddresses
+from idunno.node.gateway.app_addresses import AppAddresses
 from idunno.node.gateway.applications import AllStats
 from idunno.node.gateway.certificate import HttpCertificate
 from idunno.node.gateway.invitations import GatewayInvitations
@@ -54,6 +55,7 @@ class Serving:
         self.origins: list[str] = []
         """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
         self._bound: dict[str, tuple[str, int, Address]] = {}  # by HOST:PORT
+        self._apps: AppAddresses | None = None  # once it listens
         self.http = HttpAddresses(node, lambda: Addresses(self._addresses, self._urls))
         self.gateway = GatewaySupervisor(
             config.name,
@@ -111,7 +113,10 @@ class Serving:
                 certificate, key = await self._certificate.start([*names, *self._hosts()]), self._key
             _check_certificate(certificate, key)
         peer_address = parse_address(config.listen)[0], config.gateway_port
-        self.gateway.start(sockets, Listen(config.name, names, configs, certificate, key, peer_address))
+        own_names = sorted({name.lower().rstrip(".") for name in [*names, *self._hosts()]})
+        served_at = dict(zip(addresses(sockets), configs, strict=True))
+        self._apps = AppAddresses(config.name, self._node.machine, self.gateway.route, own_names, served_at)
+        self.gateway.start(sockets, Listen(config.name, names, configs, certificate, key, peer_address, own_names))
 
     def _hosts(self) -> list[str]:
         """The hosts at which this node is known to be reached."""
@@ -134,13 +139,11 @@ class Serving:
 
     def warnings(self) -> list[str]:
         """On the public addresses that refuse all requests. Their callers are not told why."""
-        return [
-            f"{one.protocol}@{shown} of {self._config.name} is public for an app of {one.public}, but {why}: deploy "
-            "the app as that user, or change `http` in node.toml"
-            for shown, (_, _, one) in self._bound.items()
-            if one.public
-            and (why := why_not_public(self.gateway.route(one.protocol.removeprefix(WEB_APP)), one.public))
-        ]
+        return [] if self._apps is None else self._apps.warnings()
+
+    def problems(self) -> list[Attention]:
+        """Those of the public addresses and host names of web apps."""
+        return list(self._apps.problems()) if self._apps is not None and self.gateway.is_caught_up else []
 
     async def turn_unready(self) -> None:
         """Report that the node stops, and go on serving until load balancers have noticed."""

@@ -58,6 +58,7 @@ from idunno.gateway.inference.core.request import ModelRoute
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, Pair, close_all, pair
 from idunno.ipc.spawn import Spawn
+from idunno.node.gateway.app_addresses import assigned_hosts
 from idunno.node.gateway.predictions import CHECK_S, SILENT_S, GatewayRpcs
 from idunno.node.gateway.routes import GatewayRoutes
 from idunno.node.gateway.stats import GatewayStats
@@ -159,6 +160,10 @@ class GatewaySupervisor:
     def is_needed(self) -> bool:
         """Whether a gateway should be running."""
         return self._start_requested.is_set() and not self._stopping.is_set()
+
+    @property
+    def is_caught_up(self) -> bool:
+        return self._is_caught_up
 
     def check_caught_up(self) -> None:
         """Raises NotReady."""
@@ -406,7 +411,8 @@ class GatewaySupervisor:
         applications = [with_tracking(self._machine, record) for record in found.values() if record is not None]
         removed = [name for name, record in found.items() if record is None]
         absent = [node.name for node in self._machine.roster.nodes() if node.presence != "present"]
-        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, self._current_clashes(), absent)
+        hiding, hosts = self._current_clashes(), assigned_hosts(self._machine)
+        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, hiding, absent, hosts)
 
     def _current_clashes(self) -> list[tuple[str, str]]:
         """Only changed names are looked at, since a start sends routes again for each signature."""

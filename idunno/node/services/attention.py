@@ -39,6 +39,8 @@ KINDS: Final = {
     "model-unready": ("models could not be set up", "idunno models"),
     "model-setup": ("setups of models fail on single machines", "idunno models"),
     "model-workers": ("models have too few workers", "idunno models"),
+    "public-address": ("apps have a public address that refuses all requests", "idunno models"),
+    "host-name": ("host names do not lead to their apps", "idunno config --help"),
     "application": ("applications lack a model", "idunno app ls"),
     "rollback": ("canaries were rolled back", "idunno models"),
     "drift": ("models have drifted", "idunno drift --help"),

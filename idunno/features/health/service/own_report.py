@@ -1,6 +1,7 @@
 # What this node knows about its own gateway, models, certificate and limits.
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -37,6 +38,7 @@ class OwnReport:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
         self._driver = driver
         self._failing: list[FailingVersion] = []
+        self.address_problems: Callable[[], list[Attention]] = list
         self._certificate: list[Attention] = []
         self._missed_polls = 0
 
@@ -63,6 +65,7 @@ class OwnReport:
             ),
             *(core.failed_setup(*key, without_lines(failure.error), name) for key, failure in failures.items()),
             *self._certificate,
+            *self.address_problems(),
         ]
         if self._driver.problem:
             problems.append(core.outside_consensus(name, self._driver.problem))

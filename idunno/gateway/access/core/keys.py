@@ -125,13 +125,17 @@ def presented_key(authorization: bytes) -> bytes:
     scheme, _, rest = authorization.strip().partition(b" ")
     if scheme.lower() == b"bearer":
         return rest.strip()
-    if scheme.lower() != b"basic":
-        return b""
+    name, _, password = basic_credentials(authorization).partition(b":")
+    return password or name
+
+
+def basic_credentials(authorization: bytes) -> bytes:
+    """NAME:PASSWORD of a Basic; b"" for anything else."""
+    scheme, _, rest = authorization.strip().partition(b" ")
     try:
-        name, _, password = base64.b64decode(rest.strip(), validate=True).partition(b":")
+        return base64.b64decode(rest.strip(), validate=True) if scheme.lower() == b"basic" else b""
     except binascii.Error:
         return b""
-    return password or name
 
 
 def has_key(authorization: bytes) -> bool:

@@ -101,7 +101,7 @@ class Exchange(WebClientRequest):
             error = BadGateway(str(error))
         if self.number:
             request.id_header = self.service.history.header % self.number
-        return request.refuse(type(error)(UNAVAILABLE) if request.connection.site.is_public else error)
+        return request.refuse(type(error)(UNAVAILABLE) if request.is_public else error)
 
     def _take_head(self, status: int, headers: Headers) -> None:
         """Raises BadGateway."""
@@ -110,7 +110,7 @@ class Exchange(WebClientRequest):
             checked = partial(checked_location, root=self._root, method=request.method, headers=request.headers)
             headers = [(name, checked(value) if name.lower() == b"location" else value) for name, value in headers]
         # Except at a public address, only `http_origins` lets pages of other origins read it.
-        keeps_cors = request.connection.site.is_public or not (self._root or b"origin" in request.headers)
+        keeps_cors = not self._root and (b"origin" not in request.headers or request.is_public)
         self._head, length = _head_for_client(status, tuple(headers), self._root, keeps_cors)
         self._has_body = request.method != b"HEAD" and status not in (204, 304)
         self._left = length if self._has_body else None

@@ -1,4 +1,5 @@
 # Routes requests to web apps: below /web/NAME/, and at the root of an app's own address.
+# host_routes.py adds their host names.
 #
 # Rule 1: they bypass the usual router, which decodes paths and bodies, and treats HEAD as GET.
 # Rule 2: what follows from a head is computed once, and cached with it. Keys, owners and versions
@@ -34,7 +35,9 @@ class WebRouter:
     """The router of an app's own address. At other addresses, `before` adds /web/."""
 
     def __init__(self, service: InferenceService, access: Access, address: Address, guard: Guard) -> None:
-        self._service, self._access, self._guard, self._public = service, access, guard, address.public
+        self._service, self._access, self._guard, self._owner = service, access, guard, address.public
+        self._is_public = bool(address.public)
+        self._may_close = self._is_public  # whether each request needs `_check_open`
         self._model = address.protocol.removeprefix(WEB_APP) if address.protocol.startswith(WEB_APP) else ""
         self._scheme = "https" if address.is_open else "http"
         self._proxies = TrustedProxies(address.trusted_proxies)
@@ -55,7 +58,7 @@ class WebRouter:
             name, slash, rest = path.removeprefix(PREFIX).partition(b"/")
             model, root, path = name.decode("latin-1"), (PREFIX + name).decode("latin-1"), slash + rest
         headers, key = for_app(request.lines or list(request.headers.items()))
-        action = self._serve if self._public else self._admit(request, model, key)
+        action = self._serve if self._is_public else self._admit(request, model, key)
         _check_supported(request)
         if root and model and not path:  # the app's relative links and cookies would be those of /web/
             location = b"location: %b/%b%b\r\n" % (root.encode("latin-1"), mark, query)
@@ -67,16 +70,7 @@ class WebRouter:
 
     def _admit(self, request: Request, model: str, key: bytes) -> Action:
         """The checks before a body is read. Raises PermissionDenied, Unauthenticated."""
-        self._guard.check_host(request.headers)
-        try:
-            self._guard.check_origin(request)
-        except PermissionDenied:
-            if self._model or request.headers.get(b"origin") != b"null":
-                raise
-            raise PermissionDenied(
-                "a page below /web/ cannot send forms, because browsers do not tell it from a page of another site: "
-                f"give the app its own address, as with `idunno up --serve {WEB_APP}{model[:80]}@5000`"
-            ) from None
+        self._check_sender(request, model)
         if key:
             request.headers[b"authorization"] = key  # where Access reads it; the app's headers are a copy
             self._access.key(request, self._service.clock()).rights.check(model)
@@ -85,10 +79,29 @@ class WebRouter:
             raise Unauthenticated(f"this request needs a key: {KEY_HINT}, or as `X-API-Key: KEY`")
         return self._serve
 
+    def _check_sender(self, request: Request, model: str) -> None:
+        """Raises PermissionDenied if a foreign page may have sent the request."""
+        self._guard.check_host(request.headers)
+        try:
+            self._guard.check_origin(request)
+        except PermissionDenied:
+            if self._model or request.headers.get(b"origin") != b"null":
+                raise
+            raise PermissionDenied(
+                "a page below /web/ cannot send forms, because browsers do not tell it from a page of another site: "
+                f"open it at {model[:80]}.localhost on the node's machine, or give it a host name with `idunno config "
+                f"{model[:80]} --host HOST`"
+            ) from None
+
+    def _check_open(self, model: str) -> None:
+        """Raises NotReady unless the address serves this model now."""
+        if why_not_public(self._service.backend.routes.get(model), self._owner):
+            raise NotReady(UNAVAILABLE)
+
     def _serve(self, request: Request, model: str, head: WebRequest) -> None:
         """Raises IdunnoError."""
-        if self._public and why_not_public(self._service.backend.routes.get(model), self._public):
-            raise NotReady(UNAVAILABLE)
+        if self._may_close:
+            self._check_open(model)
         endpoint = self._service.endpoint(model)  # never an application of this name, which may be anyone's
         route = endpoint.route
         if route.signature_pending:

@@ -41,7 +41,9 @@ class Site:
         self.node.register(WATCH, self.watch)
         self.now, self.events, self.unwatched = 0.0, asyncio.Queue(), asyncio.Event()
         self.predictions, self.is_caught_up = FakePredictions(), True
-        self.http = HttpServer(self.predictions, lambda: self.now, address=Address(is_open=True), connect=self.connect)
+        self.http = HttpServer(
+            self.predictions, lambda: self.now, hosts=["gpu-box"], address=Address(is_open=True), connect=self.connect
+        )
 
     def check_caught_up(self):
         if not self.is_caught_up:

@@ -15,10 +15,12 @@ from msgspec.structs import replace
 from idunno.base.errors import Unavailable
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.access.core.keys import Key, Keys
-from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP, Address
+from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP, Address, AppHost
+from idunno.gateway.inference.core.web_calls import WebCall, WebResponse
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.hydro.routes import ENDPOINT, PIPELINE, id_of
 from idunno.gateway.protocols.registry import PROTOCOLS
+from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.server import HttpServer
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.wire.calls import Actor, Role
@@ -30,6 +32,8 @@ OWN, HIDDEN, ABSENT = "digits", "payroll", "absent"
 ADDRESSES = {"loopback": {}, "proxied": {"requires_keys": True}, "open": {"is_open": True}}
 ROLES = ("reader", "user", "admin")
 ROW = b"[[1, 2, 3, 4]]"
+HOSTS = {"keyed.example": AppHost("echo"), "public.example": AppHost("echo", True), "hidden.example": AppHost(HIDDEN)}
+FROM_APP = 299
 
 
 @cache
@@ -72,12 +76,14 @@ class Site:
         limited = [key(action, allow=(action,), models=models, left_s=60) for action in ACTIONS]
         expired = key("expired", allow=ACTIONS, models=("*",), left_s=0)
         self.keys.change([*limited, expired, *(key(role, role) for role in ROLES)])
+        self.host, self.host_names = "localhost", HostNames()
         self.server = HttpServer(
             self.backend,
             lambda: self.now,
             address=Address(protocol, **ADDRESSES[address]),
             service=self.service,
             keys=self.keys,
+            host_names=self.host_names,
             connect=FakeNode(self.backend).connect,
             own_user=lambda client, server: Actor("me@local", Role.ADMIN),
         )
@@ -96,7 +102,7 @@ class Site:
         headers += f"authorization: Bearer {PREFIX}{key}\r\n" if key else ""
         client = Client(self.server._site)
         client.send(
-            f"{line} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {len(body)}\r\n{headers}\r\n".encode() + body
+            f"{line} HTTP/1.1\r\nhost: {self.host}\r\ncontent-length: {len(body)}\r\n{headers}\r\n".encode() + body
         )
         await written(client.transport)
         client.leave()
@@ -121,7 +127,7 @@ class Site:
         client, transport, connection = H2Connection(), Transport(), self.server._connection(self.server._site)
         connection.connection_made(transport)
         client.initiate_connection()
-        headers = [(":method", "POST"), (":scheme", "http"), (":authority", "localhost"), (":path", path)]
+        headers = [(":method", "POST"), (":scheme", "http"), (":authority", self.host), (":path", path)]
         client.send_headers(1, headers + [("authorization", f"Bearer {PREFIX}{key}")] * bool(key))
         message = b"\n%c%b" % (len(model), model.encode())  # a model's name is field 1
         client.send_data(1, struct.pack(">BI", 0, len(message)) + message, end_stream=True)
@@ -171,6 +177,58 @@ async def test_every_route_with_each_kind_of_key(protocol, address, node_calls):
             assert not node_calls or name in {*ROLES, *actions}, (line, name)
             assert all(actor.key == name for actor in node_calls if actor.name), (line, name)
     assert {request.model for request in site.backend.asked} <= {OWN, "echo"}
+
+
+@pytest.mark.parametrize(
+    ("host", "address"),
+    [
+        *((host, address) for host in ("keyed.example", "public.example", "hidden.example") for address in ADDRESSES),
+        *(("echo.localhost", address) for address in ("loopback", "proxied")),
+    ],
+)
+@pytest.mark.real_time
+async def test_at_the_host_of_an_app_every_route_is_the_apps(host, address, node_calls, monkeypatch):
+    def respond(call):
+        assert b"authorization" not in dict(call.head.headers)
+        call.finish(WebResponse(version=1, status=FROM_APP, headers=[], body=b""))
+
+    monkeypatch.setattr(WebCall, "start", respond)
+    site = Site("", address)
+    for model in ("echo", HIDDEN):
+        route = site.backend.routes[model]
+        site.backend.routes[model] = replace(route, signature=replace(route.signature, kind="web"))
+    site.host_names.assign(HOSTS)
+    site.host, expected = host, statuses_at(host, address)
+    for route in site.server.routes:
+        assert {name: (await site.visit(route, name, OWN))[0] for name in expected} == expected, route
+    assert (node_calls, site.backend.asked) == ([], [])
+
+
+def statuses_at(host, address):
+    """By the name of the key."""
+    statuses = dict.fromkeys(("", "expired", "revoked"), 401) | dict.fromkeys((*ROLES, *ACTIONS), 403)
+    admitted = {
+        "public.example": list(statuses),
+        "keyed.example": ["predict"],
+        "hidden.example": [],
+        "echo.localhost": ["predict", "", "reader"] if address == "loopback" else ["predict"],
+    }
+    return statuses | dict.fromkeys(["user", "admin", *admitted[host]], FROM_APP)
+
+
+@pytest.mark.parametrize("protocol", [GRPC, *PROTOCOLS])
+@pytest.mark.real_time
+async def test_at_the_host_of_an_app_other_protocols_have_no_route(protocol, node_calls):
+    if protocol == GRPC:
+        pytest.importorskip("h2")
+    site = Site(protocol, "open")
+    site.host_names.assign(HOSTS)
+    site.host = "public.example"
+    for route in site.server.routes:
+        for name in ("", "admin"):
+            _, text = await site.visit(route, name, OWN)
+            assert "the host of a web app" in text or route.path.endswith("Ready"), text  # those say "not ready"
+    assert (node_calls, site.backend.asked) == ([], [])
 
 
 async def check_ordinary(site, route, role, actions):

@@ -47,4 +47,5 @@ def machine_with(registry: Registry) -> ClusterStateMachine:
     roster.machine_version = 7
     parts = {"registry": registry, "roster": roster, "applications": Applications(), "shares": Shares()}
     parts["namespace"] = SimpleNamespace(find={}.get)
+    parts["configs"] = SimpleNamespace(records=list)
     return cast(ClusterStateMachine, SimpleNamespace(**parts, pinned_versions=lambda model: ()))

@@ -10,7 +10,7 @@ import re
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from idunno.gateway.access.core.keys import has_key, presented_key
+from idunno.gateway.access.core.keys import basic_credentials, has_key, presented_key
 from idunno.gateway.http.errors import BadGateway
 from idunno.models.hosted.web import Headers
 from idunno.wire import http_keys, tokens
@@ -56,6 +56,8 @@ def for_app(lines: Headers) -> tuple[Headers, bytes]:
         value = given.rstrip(b" \t")
         if name in KEY_HEADERS and (has_key(value) or find_credential(presented_key(value))):
             key = key or (b"Bearer " + value if name == b"x-api-key" else value)
+        elif name in KEY_HEADERS and find_credential(basic_credentials(value)):
+            continue  # a key that was typed as the name, beside some password
         elif name == b"cookie":
             if kept := [one for one in value.split(b";") if not (_is_our_cookie(one) or find_credential(one))]:
                 passed.append((name, b";".join(kept).lstrip()))

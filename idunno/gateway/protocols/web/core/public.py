@@ -15,4 +15,13 @@ def why_not_public(route: ModelRoute | None, owner: str) -> str:
         return "the model was transferred, and its owner has not deployed the serving version"
     if route.owner != owner:
         return f"the model belongs to {route.owner}"
+    return why_no_app(route)
+
+
+def why_no_app(route: ModelRoute | None) -> str:
+    """Empty if it is a web app that takes requests, or may turn out to be one."""
+    if route is None:
+        return "there is no such model"
+    if route.is_unloaded:
+        return "the model is unloaded"
     return "" if route.signature is None or route.signature.kind == WEB else "the model is not a web app"

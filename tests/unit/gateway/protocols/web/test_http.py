@@ -3,79 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 
 import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed, NotReady
-from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.control.messages import Address
 from idunno.gateway.inference.core.request import Chunk
-from idunno.gateway.inference.core.web_calls import WebCall, WebResponse
-from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
 from idunno.node.gateway.probes import HTTP_REQUEST
 from idunno.scheduler.api.applications import Application, Stage, Variant
-from idunno.wire.http_keys import hash_key
 from idunno.wire.tokens import make_token
-from tests.support.fake_models import FakePredictions
+from tests.unit.gateway.protocols.web.front import KEY, basic
 from tests.unit.gateway.transport import Client
 
-KEY, TOKEN = "idunno_http_" + "a" * 52, make_token(bytes(32))[0]
+TOKEN = make_token(bytes(32))[0]
 OWN, SHARED = Address("web:shop"), Address()
 KEYED, PUBLIC = replace(OWN, is_open=True), replace(OWN, is_open=True, public="ana")
-
-
-class Front:
-    def __init__(self, address):
-        self.backend, self.keys, self.heads, self.exchanges = FakePredictions(), Keys(), [], []
-        route = self.backend.routes["digits"]
-        signature = replace(route.signature, kind="web")
-        self.backend.routes["shop"] = replace(route, model="shop", owner="ana", signature=signature)
-        self.keys.change([Key("k", hash_key(KEY.encode()), "ben", "user", 3, ("predict",), ("shop",))])
-        self.service = InferenceService(self.backend, lambda: 0.0)
-        self.site = HttpServer(self.backend, lambda: 0.0, address=address, service=self.service, keys=self.keys)._site
-        self.root = "" if address.protocol else "/web/shop"
-
-    def send(self, line, *headers, body=b"", host="localhost"):
-        """The status of the gateway's own response; None if the app has the request."""
-        self.client = Client(self.site)
-        self.client.send("\r\n".join([f"{line} HTTP/1.1", f"host: {host}", *headers, "", ""]).encode() + body)
-        return int(self.written[9:12]) if self.written else None
-
-    def respond(self, *headers, status=200, body=b""):
-        pairs = [tuple(header.encode("latin-1").split(b": ", 1)) for header in headers]
-        self.exchanges[-1].done(WebResponse(version=1, status=status, headers=pairs, body=body))
-        return self.written.decode("latin-1")
-
-    @property
-    def written(self):
-        return bytes(self.client.transport.written)
-
-    @property
-    def seen(self):
-        return [b": ".join(header).decode() for header in self.heads[-1].headers[1:]]
-
-
-@pytest.fixture
-def at(monkeypatch):
-    def start(address):
-        front = Front(address)
-
-        def hold(call):
-            front.exchanges.append(call.request)
-            front.heads.append(call.head)
-
-        monkeypatch.setattr(WebCall, "start", hold)
-        return front
-
-    return start
-
-
-def basic(password):
-    return "authorization: Basic " + base64.b64encode(f"me:{password}".encode()).decode()
 
 
 def test_below_web_the_rest_of_the_path_is_the_apps(at):

@@ -1,0 +1,140 @@
+"""Routes requests by their Host header: to a web app, or to the routes of the address.
+
+Rule 1: an app's host has only the app, whatever the path, and also while there is no such app.
+Rule 2: a browser adds a key of HTTP Basic to all requests for that host, whichever page sends
+        them. So no other page may use it, and it opens nothing once the host is no longer an app's.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache, partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, NotReady, PermissionDenied
+from idunno.gateway.access.access import Access
+from idunno.gateway.access.core.keys import has_key
+from idunno.gateway.control.messages import WEB_APP, Address, AppHost
+from idunno.gateway.http import cors
+from idunno.gateway.http.guard import Guard, check_page, host_name, is_address
+from idunno.gateway.http.request import APP_HOST, PUBLIC_HOST, Handler, Request, Router
+from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.web.core.hosts import HostNames
+from idunno.gateway.protocols.web.core.public import why_no_app
+from idunno.gateway.protocols.web.exchange import UNAVAILABLE
+from idunno.gateway.protocols.web.routes import WebRouter
+
+CACHED_MAX: Final = 256
+"""The values of Host whose router is kept."""
+LIVENESS_PATHS: Final = (b"/healthz", b"/v2/health/live")
+_find_names: Final = re.compile(rb"[\w.-]+").findall
+
+
+class HostRouter:
+    """The first router of an address. `usual` gets the requests that are not for an app's host."""
+
+    def __init__(
+        self, service: InferenceService, access: Access, address: Address, hosts: HostNames, usual: Router
+    ) -> None:
+        self._service, self._access, self._address, self._hosts, self._usual = service, access, address, hosts, usual
+        self._origins = frozenset(origin.encode() for origin in address.origins)
+        self._router_of = lru_cache(CACHED_MAX)(self._choose_router)
+
+    def route(self, request: Request) -> Handler:
+        """Raises IdunnoError."""
+        return self._router_of(request.headers.get(b"host", b""))(request)
+
+    def is_app_host(self, header: bytes) -> bool:
+        name = host_name(header)
+        return name in self._hosts.assigned or bool(self._local_models(name))
+
+    def forget(self) -> None:
+        """Call this when the host names have changed."""
+        self._router_of.cache_clear()
+
+    def _choose_router(self, header: bytes) -> Router:
+        name, hosts = host_name(header), self._hosts
+        if not header or name in hosts.own or is_address(name):
+            return self._usual
+        if not name and any(map(self.is_app_host, _find_names(header))):  # a proxy may take it for the app's
+            return partial(_refuse, InvalidArgument, "the Host header is not valid: send one, as NAME or NAME:PORT")
+        if not self._address.has_own_routes:
+            if name in hosts.assigned:
+                return partial(_refuse, NotFound, f"{name} is the host of a web app, which this port does not serve")
+            return self._usual
+        if name in hosts.assigned:
+            return self._app_router(name, hosts.assigned[name])
+        models = self._local_models(name)
+        if len(models) > 1:
+            return partial(_refuse, Conflict, f"{name} may mean several models, which differ in case: use /web/NAME/")
+        return self._app_router(name, AppHost(models[0])) if models else self._route_unknown
+
+    def _local_models(self, name: str) -> list[str]:
+        return [] if self._address.is_open else self._hosts.local_models(name)
+
+    def _app_router(self, name: str, host: AppHost) -> Router:
+        needs_key = self._address.requires_keys or name in self._hosts.assigned
+        address = replace(self._address, protocol=WEB_APP + host.model, requires_keys=needs_key)
+        router = AppRouter(self._service, self._access, address, self._hosts, name)
+        return router if host.is_public else cors.with_preflights(self._origins, router)
+
+    def _route_unknown(self, request: Request) -> Handler:
+        """Route a request for a name that may once have been an app's. Until the node has caught
+        up, it may even be one now."""
+        headers = request.headers
+        if request.target.partition(b"?")[0] not in LIVENESS_PATHS:  # a supervisor kills a node that fails these
+            self._service.check_caught_up()
+        is_browser = b"origin" in headers or b"sec-fetch-site" in headers
+        if is_browser and _has_basic_key(request) and headers.get(b"origin") not in self._origins:
+            raise PermissionDenied(
+                "no web app has this host name, so a browser's saved key is not accepted: if it is a name of this "
+                "server, add it to `http_names` in node.toml"
+            )
+        return self._usual(request)
+
+
+class AppRouter(WebRouter):
+    """The router of one host name. `address` describes it as if it were the app's own address."""
+
+    def __init__(
+        self, service: InferenceService, access: Access, address: Address, hosts: HostNames, name: str
+    ) -> None:
+        origins = {origin.encode() for origin in address.origins}
+        super().__init__(service, access, address, Guard(None, origins))
+        self._hosts, self._name, self._origins = hosts, name, origins
+        self._assigned = hosts.assigned.get(name)  # None for NAME.localhost
+        self._is_public = self._assigned is not None and self._assigned.is_public
+        self._may_close = self._assigned is not None
+
+    def __call__(self, request: Request) -> Handler:
+        request.headers[APP_HOST] = b""
+        if self._is_public:
+            request.headers[PUBLIC_HOST] = b""
+        return super().__call__(request)
+
+    def _check_sender(self, request: Request, model: str) -> None:
+        headers = request.headers
+        # No page can forge this. Origin may differ from Host even so: a balancer can drop the port.
+        if headers.get(b"sec-fetch-site") == b"same-origin" or headers.get(b"origin") in self._origins:
+            return
+        self._guard.check_origin(request)
+        is_link = headers.get(b"sec-fetch-dest") == b"document"
+        if _has_basic_key(request) and not is_link:
+            check_page(headers, "this app with the browser's key")
+
+    def _check_open(self, model: str) -> None:
+        if self._hosts.assigned.get(self._name) != self._assigned:
+            raise NotReady("the settings of this host have changed while the request arrived: send it again")
+        if self._is_public and why_no_app(self._service.backend.routes.get(model)):
+            raise NotReady(UNAVAILABLE)
+
+
+def _has_basic_key(request: Request) -> bool:
+    given = request.headers.get(b"authorization", b"")
+    return given.lower().startswith(b"basic ") and has_key(given)
+
+
+def _refuse(error: type[IdunnoError], text: str, request: Request) -> Handler:
+    raise error(text)
