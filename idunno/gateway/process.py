@@ -28,6 +28,7 @@ from idunno.gateway.control.messages import (
     ChannelCloses,
     ControlResponse,
     Drain,
+    FailedRequests,
     FromNode,
     GetStats,
     Invite,
@@ -39,6 +40,7 @@ from idunno.gateway.control.messages import (
     RpcControl,
     RpcRequest,
     ValidKeys,
+    encode,
 )
 from idunno.gateway.http.tls import following_context
 from idunno.gateway.inference.core.request import InferenceRequest, Stopping
@@ -91,6 +93,7 @@ class Process:
         self.service = InferenceService(self.dispatcher, clock, link.rng)
         self._rpcs = RpcRequests(self.service, link.respond)
         self.service.kept.send = lambda model, chunk: link.respond(Kept(model), [chunk])
+        self.service.failures.send = lambda batch: link.respond(FailedRequests(), [encode(batch)])
         self._link, self._keys = link, Keys(link.report_key)
         self._servers: list[HttpServer] = []
         self._host_names = HostNames()
@@ -199,6 +202,7 @@ class Process:
         await self._finish_work(end_s)
         fail_all()
         self.service.kept.flush()
+        self.service.failures.flush()
         self.ended.set()
 
     async def _finish_work(self, end_s: float) -> None:

@@ -141,6 +141,8 @@ class Node(AdminParts):
         self.secret_keys.start(self._tasks_of("keys of secrets"))
         await self.notifier.start()
         self._to_stop.add("notifier", self.notifier.tasks.end)
+        self.model_logs.start()
+        self._to_stop.add("logs of models", self.model_logs.stop)
         await self.agent.start()
         self.agent.background.begin(self.proofs.check_for_ever(), "proofs of models")
         self.health.start(self._tasks_of("health"), None if self.dashboard is None else self.dashboard.drift_tracker)
@@ -282,6 +284,7 @@ class Node(AdminParts):
         had them, so no change of the roster reports their removal.
         """
         self.known.caught_up()
+        self.model_logs.caught_up()
         self._may_work = True
         self.agent.leader_changed()  # it polls at once
         if self.serving is not None:

@@ -33,7 +33,7 @@ from idunno.features.durable.service import DurableRequests
 from idunno.features.execution.service import serve_parts
 from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.locations.service.service import LocationService
-from idunno.features.model_logs.service import ModelLogService
+from idunno.features.model_logs.service.service import ModelLogService
 from idunno.features.notebook.service import ExampleService
 from idunno.features.refusals.service import RefusalService
 from idunno.features.replay.service import ReplayService
@@ -266,12 +266,12 @@ class Parts:
             self.context, config, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
         )
         replays = ReplayService(self.context)
-        ModelLogService(self.context)
         RefusalService(self.context)
         serve_parts(self.context)
         self._make_datasets(stored)
         self.secret_keys = KeyRing(self.context)
         secrets = SecretService(self.context, self.secret_keys, lambda *key: self.agent.host(*key))
+        self.model_logs = ModelLogService(self.context, secrets.values_of)
         self.agent: Agent = Agent(
             me,
             self.boot,
@@ -326,6 +326,7 @@ class Parts:
             self.server.register(STOP_NODE, self._on_exit)
             certificate = HttpCertificate(self.context, held, lambda: self.keys.ca_key_pem, self.known)
             self.serving = Serving(self.context, config, platform, self.agent, certificate)
+            self.serving.gateway.on_failed_requests = self.model_logs.requests.add
             self.accuracy = AccuracyService(self.context, self.serving)
             WorkerCheck(self.context)
             self.canaries = CanaryService(self.context, self.serving.take_pairs)

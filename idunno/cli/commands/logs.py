@@ -12,7 +12,7 @@ from click.core import ParameterSource
 from idunno.cli.common import render
 from idunno.cli.common.options import MODEL, NODE, Moment, Section, Text, command, settings, stated
 from idunno.cli.common.running import json_line, note, usage, work
-from idunno.features.model_logs.cli import show_model_log
+from idunno.features.model_logs.cli import point_to_model_log, show_model_log
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -146,6 +146,7 @@ async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is
     from idunno.grep.follow import Follower
 
     filters = {name: options[name] for name in ("ignore_case", "invert", "level", "nodes", "limit") if options[name]}
+    await point_to_model_log(cluster, pattern)
     follower = Follower(options["since_ms"])
     silent = set[str]()
     while True:
@@ -167,16 +168,14 @@ async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is
     "logs", section=Section.EVERYDAY, brief="show recent log lines", example="idunno logs --level warning --since 1h"
 )
 @click.argument("pattern", type=Text(empty=True), required=False)
-@click.option(
-    "--model", type=MODEL, metavar="NAME", help="Print what this model has printed instead (owners and admins)."
-)
+@click.option("--model", type=MODEL, metavar="NAME", help="Print this model's own log instead (owners and admins).")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines, until Ctrl-C.")
 @click.pass_context
 def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: bool, **options: Any) -> None:
     """Print the last 10 minutes of all nodes' logs, merged by time: as text on a terminal, and
     otherwise as they are stored. With PATTERN, this is the same as `idunno grep`.
 
-    With --model, print that model's recent prints, warnings and tracebacks, from all workers."""
+    With --model, print that model's prints, tracebacks and failed requests, from all nodes."""
     if model is not None:
         if any(ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE for name in ("pattern", *options)):
             raise usage("--model takes no pattern or filter: pipe its output into grep")
@@ -194,6 +193,8 @@ def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: 
         work(lambda cluster: _follow(cluster, pattern, options, is_readable=is_readable))
     else:
         ctx.invoke(grep, pattern=pattern, is_readable=is_readable, **options)
+        if pattern[:1].isalnum():  # last, where it is seen
+            work(lambda cluster: point_to_model_log(cluster, pattern))
 
 
 logs.params[3:] = grep.params[1:]

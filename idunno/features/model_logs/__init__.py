@@ -1,1 +1,1 @@
-"""What a model prints, for its owner."""
+"""A model's prints, errors and failed requests, for its owners."""

@@ -7,21 +7,24 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base
-from idunno.features.model_logs.api import MODEL_LOGS, ModelLog, ModelLogQuery
+from idunno.features.model_logs.api import MODEL_LOGS, NO_PROCESS, ModelLog, ModelLogQuery
 
 FAILURE_LINES: Final = 80
 
 
 class ModelLogs(Base):
-    async def model_logs(self, model: str, *, after: Mapping[str, int] | None = None) -> ModelLog:
-        """Return a model's recent prints, warnings and tracebacks, from all workers.
+    async def model_logs(
+        self, model: str, *, after: Mapping[str, int] | None = None, oldest_first: bool = False
+    ) -> ModelLog:
+        """Return a model's newest prints, with its tracebacks and failed requests, from all nodes.
 
-        To follow it, pass the `cursor` of the last response as `after`. Raises NotFound, and
+        To follow it, pass the `cursor` of the last response as `after`. To read all that is kept,
+        do that with `oldest_first`, while `has_more` is true. Raises NotFound, and
         PermissionDenied unless you own the model or are an admin.
 
         >>> [line.text for line in (await cluster.model_logs("churn")).lines]
         """
-        return await self._call(MODEL_LOGS, ModelLogQuery(model, dict(after or {})))
+        return await self._call(MODEL_LOGS, ModelLogQuery(model, dict(after or {}), oldest_first))
 
 
 async def last_output(client: Base, model: str, version: int) -> str:
@@ -30,7 +33,7 @@ async def last_output(client: Base, model: str, version: int) -> str:
         log = await client._call(MODEL_LOGS, ModelLogQuery(model))
     except IdunnoError:  # the failure itself matters more, and a node of an earlier release has no such log
         return ""
-    lines = [line for line in log.lines if line.version == version]
+    lines = [line for line in log.lines if line.version == version and line.process != NO_PROCESS]
     texts = [line.text for line in lines if (line.node, line.process) == (lines[-1].node, lines[-1].process)]
     if len(texts) > FAILURE_LINES:
         texts[:-FAILURE_LINES] = [f"... `idunno logs --model {model}` has the earlier lines"]

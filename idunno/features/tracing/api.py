@@ -30,6 +30,8 @@ class Span(msgspec.Struct, AsDataclass, frozen=True):
     start: float  # seconds since 1970, by the clock of its node
     seconds: float
     error: str = ""
+    method: str = ""
+    path: str = ""  # of a request to a web app, or a failed one; without the query
 
 
 class Trace(msgspec.Struct, AsDataclass, frozen=True):

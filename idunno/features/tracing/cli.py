@@ -69,6 +69,8 @@ def drawn(trace: Trace, columns: int, *, every: bool = False) -> Iterator[str]:
     for span, name, node in zip(shown, names, nodes, strict=True):
         bar = _bar(stages.get(span.span) or [span], start, (seconds or 1e-9) / width, width)
         yield f"{name:<{name_width}}  {node:<{node_width}} {duration(span.seconds):>10} |{bar}|"
+        if span.method:
+            yield f"    {span.method} {span.path}"
         if span.error:
             yield f"    error: {span.error}"
     if len(shown) < len(rows):

@@ -23,6 +23,7 @@ from idunno.gateway.control.messages import (
     Connect,
     ControlResponse,
     Demands,
+    FailedRequests,
     FromGateway,
     FromNode,
     GetInvitation,
@@ -112,7 +113,9 @@ class NodeLink:
     def fetch_invitation(self, node: str) -> None:
         self._send_message(GetInvitation(node))
 
-    def respond(self, response: ControlResponse | RpcResponse | Kept, data: Sequence[Bytes] = ()) -> None:
+    def respond(
+        self, response: ControlResponse | RpcResponse | Kept | FailedRequests, data: Sequence[Bytes] = ()
+    ) -> None:
         self._outbox.put(response, data)
 
     def report_key(self, key: str, has_expired: bool) -> None:

@@ -273,6 +273,10 @@ class Kept(msgspec.Struct, frozen=True, tag="kept"):
     model: str
 
 
+class FailedRequests(msgspec.Struct, frozen=True, tag="failed-requests"):
+    """The data is a list of one model's FailedRequest (features/model_logs/core/)."""
+
+
 class LogLine(msgspec.Struct, frozen=True, tag="said"):
     """A line for the log of the node."""
 
@@ -345,6 +349,7 @@ FromGateway: TypeAlias = (
     | RpcResponse
     | LogLine
     | Kept
+    | FailedRequests
     | ControlResponse
     | GetInvitation
     | Demands

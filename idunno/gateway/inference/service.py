@@ -21,6 +21,7 @@ import msgspec
 from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.features.accuracy.core.segments import Collector
+from idunno.features.model_logs.core.failed_requests import UNMASKED_BYTES_MAX, FailedRequest, FailureReports
 from idunno.formats.ensembles import CLASS_PARTS
 from idunno.gateway.applications.core.contributions import predictions_in
 from idunno.gateway.applications.core.plans import Plan
@@ -29,7 +30,14 @@ from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, Timer, check_api, serves
 from idunno.gateway.inference.core.health import UNAVAILABLE, FailingVersion, ModelHealth, stuck_breaker
-from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
+from idunno.gateway.inference.core.history import (
+    ERROR_CHARACTERS_MAX,
+    NO_TARGET,
+    PATH_BYTES_MAX,
+    Entry,
+    History,
+    Target,
+)
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import (
     Backend,
@@ -130,6 +138,7 @@ class InferenceService:
         self.cache = Cache(backend, clock)
         self.history = History(clock, time.time, rng.getrandbits(32))
         self.kept = Collector(self.history.prefix, _later)
+        self.failures = FailureReports(_later)
         self.health = ModelHealth(backend, clock, self._on_recovered)
         self.applications = Applications(backend, self.cache, self.health, clock, _later)
         self.calls = Calls(backend, clock, _later, rng.getrandbits(62))
@@ -288,6 +297,7 @@ class ClientRequest(InferenceRequest):
 
     skips_breaker = False
     trips_breaker = True
+    has_routes = False
 
     def __init__(
         self,
@@ -326,6 +336,13 @@ class ClientRequest(InferenceRequest):
         """Returns False to pause the stream until `resume`."""
         raise NotImplementedError
 
+    def target(self) -> Target:
+        return NO_TARGET
+
+    def status_of(self, error: IdunnoError) -> int:
+        """The status that the client gets."""
+        return error.http_status
+
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body | None:
         """The content for the version that has replaced the one it was packed for. None: the client
         must send it again. Raises IdunnoError."""
@@ -341,6 +358,7 @@ class ClientRequest(InferenceRequest):
     def cancel(self) -> None:
         """The client has gone."""
         if not self.has_streamed and not self.finished:  # a client may stop a stream that works
+            self._report_failure(self.version, 499, "the client left before the response")
             self._pair(None)
             if not isinstance(self.operation, Run):
                 self.service.health.abandoned(self, self.service.clock() - self.started)
@@ -413,7 +431,7 @@ class ClientRequest(InferenceRequest):
         self.refuse(error)
         text = without_lines(str(error))[:ERROR_CHARACTERS_MAX]
         self._add_to_history(
-            history.failed, order, self.version or endpoint.route.version, error.http_status, text, 0, now
+            history.failed, order, self.version or endpoint.route.version, self.status_of(error), text, 0, now
         )
 
     def turn_away(self, error: IdunnoError) -> None:
@@ -421,6 +439,7 @@ class ClientRequest(InferenceRequest):
         self.finished = True
         self.endpoint.stats.add_failure(0.0, error.code, is_fault=self.service.health.failed(self, error, 0.0))
         self.refuse(error)
+        self._report_failure(self.version, self.status_of(error), without_lines(str(error))[:ERROR_CHARACTERS_MAX])
 
     def shadowed(self, outputs: Outputs) -> None:
         if self.endpoint.route.is_tracked:
@@ -477,13 +496,37 @@ class ClientRequest(InferenceRequest):
             self.service.submit(self)
         return content is not None
 
+    def _report_failure(self, version: int, status: int, error: str) -> None:
+        """Give the request a line in its model's log. An application has none."""
+        service, serving = self.service, self.endpoint.route.version
+        if not serving:
+            return
+        method, path = self.target()
+        failed = FailedRequest(
+            model=self.model,
+            version=version or serving,
+            method=method,
+            path=path[:UNMASKED_BYTES_MAX].decode(errors="replace"),
+            status=status,
+            seconds=service.clock() - self.started,
+            error=error,
+            request=service.history.request_id(self.number) if self.number else "",
+        )
+        service.failures.add(failed)
+
     def _add_to_history(
         self, entries: deque[Entry], order: int, version: int, status: int, error: str, rows: int, now: float
     ) -> None:
         """`order` ascends with the ends of requests, as readers of the history need it."""
+        target = NO_TARGET
+        if error or self.has_routes:
+            method, path = self.target()
+            target = method, path[:PATH_BYTES_MAX]
+            if error:
+                self._report_failure(version, status, error)
         entry = (
             order, self.model, version, self.caller, status, error, rows,
-            self.began, self.started, self.trip, now, self.service.clock(), self.number,
+            self.began, self.started, self.trip, now, self.service.clock(), self.number, target,
         )  # fmt: skip
         entries.append(entry)
         if self.traceparent:

@@ -13,6 +13,7 @@ from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
 from idunno.gateway.inference.core.health import RAISES, UNAVAILABLE, WHOLE_APP
+from idunno.gateway.inference.core.history import Target
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.core.web_calls import WebResponse as WebResponse
@@ -35,6 +36,7 @@ class WebClientRequest(ClientRequest):
     __slots__ = ("_app_status", "_is_unserved", "_web_head")
 
     trips_breaker = False
+    has_routes = True
 
     @property
     def health_route(self) -> Route:
@@ -46,6 +48,14 @@ class WebClientRequest(ClientRequest):
 
     def send_head(self, status: int, headers: Headers) -> None:
         raise NotImplementedError
+
+    def target(self) -> Target:
+        return self._web_head.method, self._web_head.path
+
+    def status_of(self, error: IdunnoError) -> int:
+        """Proxies and clients repeat a request after a 503."""
+        may_have_run = isinstance(error, ModelFailed) or (error.may_have_happened and error.http_status in (500, 503))
+        return 502 if may_have_run else error.http_status
 
     def submit(self, head: WebRequest) -> None:
         """The outcome may come before this returns."""
@@ -84,7 +94,7 @@ class WebClientRequest(ClientRequest):
         if self.endpoint.plan is not None:
             self.service.applications.record(self.endpoint.plan, self.version, None)
         self._is_unserved = self.trip is None and not isinstance(error, ModelFailed)
-        status = 502 if isinstance(error, ModelFailed) else error.http_status
+        status = self.status_of(error)
         route = self._route(exists=not self._is_unserved)
         self.endpoint.route_table.add(route, status, self.service.clock() - self.started)
         super().failed(error)

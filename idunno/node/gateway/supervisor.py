@@ -36,6 +36,7 @@ from idunno.gateway.control.messages import (
     ControlResponse,
     Demands,
     Drain,
+    FailedRequests,
     FromNode,
     GetInvitation,
     Invitation,
@@ -121,6 +122,7 @@ class GatewaySupervisor:
         self._outbox: Outbox[FromNode] = Outbox(self._send)
         self.stats = GatewayStats(self._send)
         self.rpcs = GatewayRpcs(self)
+        self.on_failed_requests: Callable[[bytes], None] = lambda batch: None
         self.on_kept: Callable[[str, bytes], None] = lambda model, chunk: None
         """Gets the responses of tracked models."""
         self._tasks = Tasks()
@@ -456,6 +458,8 @@ class GatewaySupervisor:
                 log.log(line.level, "%s", line.text, extra=fields)
             case Kept(model=model):
                 self.on_kept(model, bytes(packet.data))
+            case FailedRequests():
+                self.on_failed_requests(bytes(packet.data))
             case ControlResponse() as response:
                 self.stats.receive(response)
             case GetInvitation(node=node) if self._get_invitation is not None:

@@ -27,18 +27,32 @@ def print_traceback(error: BaseException) -> None:
         sys.stderr.write(f"idunno: {hint}\n")
 
 
+def _kind_of(error: BaseException) -> object:
+    """Its type and its frames."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    frames = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    return type(error), *frames
+
+
 class Tracebacks:
     """A printer of at most BURST tracebacks in WINDOW_S: one takes milliseconds, and a job may
-    have a million bad rows."""
+    have a million bad rows. Beyond that, it prints the first of BURST other kinds."""
 
     def __init__(self) -> None:
         self._ends_s, self._count = 0.0, 0
+        self._kinds: set[object] = set()  # those printed in this window
 
     def show(self, error: BaseException) -> None:
         if (now_s := time.monotonic()) > self._ends_s:
             self._ends_s, self._count = now_s + WINDOW_S, 0
-        self._count += 1
-        if self._count <= BURST:
+            self._kinds.clear()
+        kind = _kind_of(error)
+        is_new = kind not in self._kinds and len(self._kinds) < 2 * BURST
+        if self._count < BURST or is_new:
+            self._count += self._count < BURST
+            self._kinds.add(kind)
             print_traceback(error)
-        elif self._count == BURST + 1:
+        elif self._count == BURST:
+            self._count += 1
             sys.stderr.write(f"idunno leaves out further tracebacks for {self._ends_s - now_s:.0f} s\n")

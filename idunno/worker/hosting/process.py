@@ -509,6 +509,9 @@ class ChildRunner:
             await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
             # The last lines may hold a user's data, which does not belong in the log.
             log.warning("model's process ended", extra={"model": self._model, "error": self._exit_reason()})
+        if self._lines.on_lines is not None and (self.returncode or self._died_in_request):
+            write, note = self._lines.on_lines, f"idunno: this process has ended: {self._exit_reason()}"
+            self._tasks[0].add_done_callback(lambda _: write([note]))  # after its last lines
         if channel is not None:
             # Otherwise a few poison requests in a row would block all others for half a minute.
             had_requests = channel.activity.requests_s > 0 or self._died_in_request

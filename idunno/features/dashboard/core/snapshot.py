@@ -199,6 +199,8 @@ class RequestRow(msgspec.Struct, frozen=True, kw_only=True):
     error: str
     seconds: float
     stages: dict[str, float]
+    method: str = ""
+    path: str = ""
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -221,8 +223,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
-    """Users see their own jobs and requests, and a viewer without a name sees none. The error of a
-    request may quote its data, so a reader sees only its status."""
+    """Users see their own jobs and requests, and a viewer without a name sees none. The error and
+    the path of a request may quote its data, so a reader sees only its status."""
     jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
     runs, schedules = snapshot.runs, snapshot.schedules
     if not actor.name:
@@ -239,7 +241,7 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
     elif actor.role is Role.READER:
         jobs = list(map(_without_failed_files, jobs))
         runs = list(map(_without_failed_files, runs))
-        requests = [msgspec.structs.replace(one, error="") if one.error else one for one in requests[:REQUESTS_SHOWN]]
+        requests = [msgspec.structs.replace(one, error="", method="", path="") for one in requests[:REQUESTS_SHOWN]]
     if not actor.may(Role.ADMIN):
         schedules = [row for row in schedules if actor.name and actor.name in (row.owner, row.runs_as, *row.co_owners)]
         models = [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
@@ -68,6 +68,10 @@ class SecretService(SecretSource):
                 )
             values |= unseal(secret_key, record.owner, record.name, record.sealed)
         return Secrets(records, values)
+
+    async def values_of(self, model: str, version: int) -> Mapping[str, str]:
+        """A version's secrets, to mask them. Raises IdunnoError."""
+        return (await self.read((model, version))).values
 
     def _follow(self, index: Index, effect: Effect) -> None:
         if not isinstance(effect, ModelChanged):

@@ -2,8 +2,8 @@
 #
 # Rule 1: tracing records nothing beyond what workers and gateways already keep in memory. Spans are
 #         built on request.
-# Rule 2: a user sees only their own jobs and requests. The error of a request may quote its data,
-#         so a reader sees only its status.
+# Rule 2: a user sees only their own jobs and requests. The error and the path of a request may
+#         quote its data, so a reader sees only its status.
 # Rule 3: a trace lists what it lacks: unreachable nodes, and tasks that were evicted.
 from __future__ import annotations
 
@@ -80,6 +80,8 @@ def request_spans(past: PastRequest, *, with_error: bool) -> list[Span]:
     error = "" if past.status < 400 else f"{past.status}: {past.error}" if with_error else str(past.status)
     parent = context_of(past.request, past.traceparent).parent
     whole = Span(span_id(past.request), parent, f"request to {past.model}", past.node, past.at, past.seconds, error)
+    if with_error:
+        whole = msgspec.structs.replace(whole, method=past.method, path=past.path)
     stages = past.stages
     return with_stages(
         whole,

@@ -3,7 +3,7 @@
 # Rule 1: a request costs one tuple. Strings and stages are built when the history is read.
 # Rule 2: failed and traced requests have their own buffers, because a busy gateway serves
 #         KEPT_MAX others within a few milliseconds.
-# Rule 3: nothing of a request's content is kept here.
+# Rule 3: of a request's content, only its method and path are kept here.
 from __future__ import annotations
 
 from collections import deque
@@ -17,6 +17,11 @@ from idunno.gateway.inference.core.request import RoundTrip
 KEPT_MAX: Final = 1_000
 """The number of requests in each buffer: successful, failed and traced."""
 ERROR_CHARACTERS_MAX: Final = 300
+PATH_BYTES_MAX: Final = 200
+
+Target: TypeAlias = tuple[str, bytes]
+"""A request's method, and its path without the query."""
+NO_TARGET: Final[Target] = "", b""
 
 
 class Stages(msgspec.Struct, frozen=True):
@@ -56,11 +61,14 @@ class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
     stages: Stages
     traceparent: str
     """The caller's trace context, if a valid one came (features/tracing/core/propagation.py)."""
+    method: str = ""
+    path: str = ""
+    """These two are known for a web app's requests, and for others that failed over HTTP."""
 
 
-Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, RoundTrip | None, float, float, int]
+Entry: TypeAlias = tuple[int, str, int, str, int, str, int, float, float, RoundTrip | None, float, float, int, Target]
 """Number, model, version, client, status, error, rows; when it began and was queued; its trip; when
-its outcome was known, and when that was written; the number in its id."""
+its outcome was known, and when that was written; the number in its id; its target."""
 
 
 class History:
@@ -99,7 +107,8 @@ class History:
         return [self._to_past_request(new[number], node, to_wall_s, parents.get(number, "")) for number in numbers]
 
     def _to_past_request(self, entry: Entry, node: str, to_wall_s: float, traceparent: str) -> PastRequest:
-        number, model, version, client, status, error, rows, began, queued, trip, finished, written, id_number = entry
+        number, model, version, client, status, error, rows = entry[:7]
+        began, queued, trip, finished, written, id_number, (method, path) = entry[7:]
         sent = returned = finished
         if trip is not None:
             sent = max(trip.sent, queued)  # it may have joined an equal request
@@ -120,4 +129,6 @@ class History:
             seconds=written - began,
             stages=Stages(queued - began, sent - queued, returned - sent - compute_s, compute_s, written - returned),
             traceparent=traceparent,
+            method=method,
+            path=path.decode(errors="replace"),
         )

@@ -21,6 +21,7 @@ from idunno.base.errors import DeadlineExceeded, IdunnoError
 from idunno.features.accuracy.core.segments import Entry
 from idunno.features.tracing.core.propagation import TRACE_HEADERS
 from idunno.gateway.http.request import JSON, Request, Siblings
+from idunno.gateway.inference.core.history import NO_TARGET
 from idunno.gateway.inference.core.packing import Packer
 from idunno.gateway.inference.core.request import Outputs, PackedRows
 from idunno.gateway.inference.service import CROWDING, ClientRequest
@@ -127,7 +128,10 @@ class Bundle(ClientRequest):
         service.health.succeeded(self, version, now - self.started)
         endpoint.crowding, endpoint.last_trip, written = CROWDING, trip, service.clock()
         history.succeeded.extend([
-            (number, model, version, user or one.connection.client, 200, "", 1, one.began, one.began, trip, now, written, number)
+            (
+                number, model, version, user or one.connection.client, 200, "", 1,
+                one.began, one.began, trip, now, written, number, NO_TARGET,
+            )
             for number, one in zip(numbers, requests, strict=True)
         ])  # fmt: skip
 

@@ -15,6 +15,7 @@ from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Handler, Request
 from idunno.gateway.inference.core.cache import max_age
 from idunno.gateway.inference.core.calls import Answered
+from idunno.gateway.inference.core.history import Target
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bundles import open_bundle
@@ -108,6 +109,9 @@ class HttpPrediction(ClientRequest):
         if self.number:
             self.request.id_header = self.service.history.header % self.number
         self.request.refuse(error)
+
+    def target(self) -> Target:
+        return self.request.method.decode("latin-1") or "POST", self.request.target.partition(b"?")[0]
 
     def write(self, outputs: Outputs, /) -> None:
         """Send the response in the protocol's format. `outputs` has all notes."""

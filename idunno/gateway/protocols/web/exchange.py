@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.base.errors import IdunnoError
 from idunno.features.tracing.core.propagation import from_headers
 from idunno.gateway.http.errors import BadGateway
 from idunno.gateway.http.proxies import TrustedProxies
@@ -96,8 +96,7 @@ class Exchange(WebClientRequest):
         request = self._request
         if self._has_sent:
             return request.break_stream()
-        # Proxies and clients repeat a request after a 503.
-        if isinstance(error, ModelFailed) or (error.may_have_happened and error.http_status in (500, 503)):
+        if self.status_of(error) != error.http_status:
             error = BadGateway(str(error))
         if self.number:
             request.id_header = self.service.history.header % self.number

@@ -1,0 +1,80 @@
+"""The failed requests that a gateway reports to its node, for their models' logs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from idunno.features.model_logs.core.errors import Kind, kind_of
+
+REPORT_S: Final = 0.1
+ROUTE_LINES_MAX: Final = 64
+STATUS_LINES_MAX: Final = 128
+"""Of one model in one report. Further requests are only counted, so a flood costs little."""
+PATH_CHARACTERS_MAX: Final = 200
+UNMASKED_BYTES_MAX: Final = 2_000
+"""Of a path. It is cut further after masking, because the mask does not find half a secret."""
+
+
+class FailedRequest(msgspec.Struct):
+    model: str
+    version: int
+    method: str  # "": it did not come over HTTP
+    path: str  # without the query
+    status: int
+    seconds: float
+    error: str
+    request: str  # its id, if it has one
+    others: int = 0  # later ones with this status, which get no line
+
+    @property
+    def route(self) -> str:
+        """The method and the path's first segment. Later segments often hold ids."""
+        return f"{self.method} {self.path[1:].partition('/')[0]}"
+
+    def kind(self) -> Kind:
+        return kind_of(b"%d" % self.status, self.route.encode(), self.path.encode().translate(None, b"0123456789"))
+
+    def text(self, mask: Callable[[str], str]) -> str:
+        """Its line. A webhook's path may hold a secret."""
+        path = mask(self.path)[:PATH_CHARACTERS_MAX]
+        what = f"{self.method} {path}" if self.method else "predict"
+        text = f"failed request: {what} {self.status} in {1000 * self.seconds:.0f} ms"
+        if self.request:
+            text += f", id {self.request}"
+        if self.others:
+            text += f" (and {self.others} more with this status)"
+        return f"{text}: {self.error}" if self.error else text
+
+
+class FailureReports:
+    """Collects a gateway's failed requests, and passes them to `send` in batches."""
+
+    def __init__(self, later: Callable[[float, Callable[[], None]], object]) -> None:
+        self.send: Callable[[list[FailedRequest]], None] | None = None
+        self._later = later
+        self._by_status: dict[tuple[str, int], list[FailedRequest]] = {}
+        self._by_route = Counter[tuple[str, int, str]]()
+
+    def add(self, failed: FailedRequest) -> None:
+        if self.send is None:
+            return
+        if not self._by_status:
+            self._later(REPORT_S, self.flush)
+        alike = self._by_status.setdefault((failed.model, failed.status), [])
+        route = failed.model, failed.status, failed.route
+        if len(alike) >= STATUS_LINES_MAX or self._by_route[route] >= ROUTE_LINES_MAX:
+            alike[-1].others += 1
+        else:
+            alike.append(failed)
+            self._by_route[route] += 1
+
+    def flush(self) -> None:
+        batches, self._by_status = self._by_status, {}
+        self._by_route.clear()
+        if self.send is not None:
+            for batch in batches.values():
+                self.send(batch)
