@@ -99,7 +99,7 @@ def infer(
     """
     from idunno.jobs.urls import is_dataset_output
 
-    chosen = stated(options) | {"dry_run": dry_run}
+    chosen = stated({**options, "dry_run": dry_run})
     keep, keep_all = options["keep"], options["keep_all"]
     if keep and keep_all:
         raise usage("give either --keep or --keep-all")
