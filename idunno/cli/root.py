@@ -30,6 +30,7 @@ from idunno.cli.overview import Root
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.audit import cli as audit
 from idunno.features.chat import cli as chat
+from idunno.features.config import cli as config
 from idunno.features.dashboard import cli as dashboard
 from idunno.features.doctor import cli as doctor
 from idunno.features.drift import cli as drift
@@ -82,6 +83,7 @@ for _module in (
     chat,
     jobs,
     locations,
+    config,
     secrets,
     schedules,
     trainings,

@@ -18,6 +18,7 @@ from idunno.coordinator.api import OWNED, STATUS, UPGRADE_CHECK, ByUser, Member,
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.versions import of_versions
 from idunno.features.locations.api import LOCATIONS, LocationList
+from idunno.features.owners.api import DEPARTURE, Departure
 from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.jobs.pipeline import Pipeline
 from idunno.models import requirements
@@ -73,6 +74,12 @@ async def findings_with_releases(client: Base, findings: list[Finding]) -> list[
         return [*others, Finding("versions", "warning", f"not checked: {error}", "see `idunno status`")]
     known = {one.name: (one.software, one.supports) for one in checked.nodes if one.supports}
     return [*others, of_versions(known, checked.version if checked.ready else 0)]
+
+
+async def departure(client: Base, user: str) -> Departure:
+    with suppress(Incompatible):  # the node cannot tell
+        return await client._call(DEPARTURE, ByUser(user))
+    return Departure()
 
 
 async def owned_by(client: Base, user: str) -> Owned | None:

@@ -16,6 +16,7 @@ from idunno.client.serving.predictions import Predictions
 from idunno.client.serving.signatures import Signatures
 from idunno.features.accuracy.client.methods import Labels
 from idunno.features.audit.client import Audit
+from idunno.features.config.client.methods import Configs
 from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor
 from idunno.features.locations.client import Locations
@@ -44,6 +45,7 @@ class Client(
     Trainings,
     Streams,
     Locations,
+    Configs,
     Secrets,
     Schedules,
     Owners,

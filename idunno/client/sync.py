@@ -341,6 +341,8 @@ class Cluster(_Mirror[api.Cluster]):
     add_location = _waits(api.Cluster.add_location)
     locations = _waits(api.Cluster.locations)
     remove_location = _waits(api.Cluster.remove_location)
+    config = _waits(api.Cluster.config)
+    set_config = _waits(api.Cluster.set_config)
     set_secret = _waits(api.Cluster.set_secret)
     secrets = _waits(api.Cluster.secrets)
     remove_secret = _waits(api.Cluster.remove_secret)

@@ -475,6 +475,8 @@ class Revocation(msgspec.Struct, AsDataclass, frozen=True):
     released: bool  # the next user to log in under the name gets all that it owns
     changed: bool  # False: it was revoked already, and keeps its name
     owns: Owned | None  # None: the node is too old to tell
+    keeps: list[str] = []  # the versions of others' models that serve on with this user's secrets
+    ends: list[str] = []  # the versions that stop serving, each with the reason
 
 
 TOKEN_NEW: Final = Method("token.new", NewToken, NewTokenResponse, Role.ADMIN, known_by="request")

@@ -49,10 +49,15 @@ async def transfer_files(
     return count
 
 
+def model_owners(machine: ClusterStateMachine) -> dict[str, str]:
+    """The owner of each name that has a version or settings."""
+    return {record.model: record.owner for record in machine.registry.models()} | machine.configs.claims()
+
+
 async def owned_by(machine: ClusterStateMachine, user: str) -> Owned:
     files = sum([len(names) async for names in files_of(machine, user)])
     return Owned(
-        [record.model for record in machine.registry.models() if record.owner == user],
+        sorted(model for model, owner in model_owners(machine).items() if owner == user),
         [record.name for record in machine.applications.each() if record.owner == user],
         files,
         sum(job.client == user for job in machine.ledger.jobs()),
@@ -102,6 +107,7 @@ def _owners(machine: ClusterStateMachine) -> Iterator[str]:
     yield from (entry.owner for entry in machine.namespace.trash.entries.values())
     yield from (rule.owner for rule in machine.namespace.retention.rules())
     yield from (record.owner for record in machine.registry.all_versions())
+    yield from machine.configs.claims().values()
     yield from (secret.owner for secret in machine.secrets.records())
     yield from (job.client for job in machine.ledger.jobs())
     yield from (record.deployer for record in machine.registry.all_versions())

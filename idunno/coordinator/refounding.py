@@ -50,7 +50,8 @@ def refound(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, job
     for gone in sorted(workers - staying):
         machine.registry.remove_node(gone, old.name)
     deployers = {deployer_of(model) for model in machine.registry.all_versions() if model.access}
-    for user in sorted(deployers | {secret.owner for secret in machine.secrets.records()}):
+    owners = {one.owner for one in machine.registry.all_versions() if one.custody or one.configured.has_settings}
+    for user in sorted(deployers | owners | {secret.owner for secret in machine.secrets.records()}):
         trust.enforce(machine, user)
     for put in machine.namespace.open_puts():
         machine.namespace.abort(put.put)
@@ -73,6 +74,7 @@ def what_is_there(machine: ClusterStateMachine) -> str:
         (versions, "versions of files"),
         (machine.namespace.trash.versions, "versions in the trash"),
         (len(machine.registry.models()), "models"),
+        (len(machine.configs.claims()), "names with settings"),
         (len(machine.applications.each()), "applications"),
         (len(machine.secrets.records()), "secrets or notification targets"),
         (sum(1 for _ in machine.ledger.jobs()), "jobs"),

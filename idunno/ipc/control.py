@@ -57,7 +57,13 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     prove: bool = True  # check batch invariance of a new signature on synthetic rows
     gpu: Gpu | None = None  # the one for which the process was sandboxed
     has_effects: bool = False  # as in Setup
-    secrets: dict[str, str] = {}  # environment variables
+    secrets: dict[str, str] = {}  # environment variables; these three are as in ProcessSettings
+    name_secrets: dict[str, str] = {}
+    variables: dict[str, str] = {}
+
+    @property
+    def secret_values(self) -> list[str]:
+        return [*self.secrets.values(), *self.name_secrets.values()]
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):

@@ -57,7 +57,7 @@ class _Server:
             try:
                 if isinstance(message, Load):
                     if message.kind not in WITHOUT_CODE:  # those need no trust, and a variable can load code
-                        set_variables(Path(message.folder), {})
+                        set_variables(Path(message.folder), {}, {}, {})
                     model = InProcess(message, self._report)
                     send(self._connection, Loaded(model.signature, model.execution))
                 else:

@@ -27,6 +27,8 @@ from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, 
 from idunno.features.accuracy.service.service import AccuracyService
 from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
+from idunno.features.config.service.handlers import ConfigService
+from idunno.features.config.service.processes import ClusterSettings
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.datasets.service import DatasetService
 from idunno.features.durable.service import DurableRequests
@@ -271,7 +273,10 @@ class Parts:
         self._make_datasets(stored)
         self.secret_keys = KeyRing(self.context)
         secrets = SecretService(self.context, self.secret_keys, lambda *key: self.agent.host(*key))
-        self.model_logs = ModelLogService(self.context, secrets.values_of)
+        self.model_logs = ModelLogService(self.context, secrets.to_mask)
+        ConfigService(self.context, secrets)
+        unconfined = self.user_code.of_models.unconfined if self.user_code.of_models else ""
+        settings = ClusterSettings(self.context, secrets, lambda *key: self.agent.host(*key), unconfined)
         self.agent: Agent = Agent(
             me,
             self.boot,
@@ -302,7 +307,7 @@ class Parts:
             available_memory=lambda: platform.available_memory() - reserve_of(platform.memory_bytes),
             code=self.user_code.of_models,
             prepare_replay=replays.prepare,
-            secrets=secrets,
+            settings=settings,
             runs=self._runs,
         )
 

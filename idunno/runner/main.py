@@ -290,8 +290,8 @@ def _prepare(request: Prepare | Load) -> None:
     if kind(request.runtime).runs_code:
         os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(request.threads)))
         if isinstance(request, Load):
-            set_variables(Path(request.folder), request.secrets)
-            watch_refusals(request.folder, request.secrets.values())
+            set_variables(Path(request.folder), request.secrets, request.variables, request.name_secrets)
+            watch_refusals(request.folder, request.secret_values)
     import_libraries(kind(request.runtime))
 
 

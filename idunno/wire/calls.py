@@ -68,6 +68,7 @@ class Peer:
     node: NodeId | None = None  # set when the peer is a node
     local: bool = False  # connected through the node's own Unix socket
     gate: Callable[[Method[Any, Any], Any], None] | None = None  # sees each request, and raises to refuse it
+    is_gateway: bool = False  # the node's gateway, which acts for a caller over HTTP
 
 
 Q = TypeVar("Q", bound=msgspec.Struct)

@@ -69,7 +69,7 @@ from idunno.worker.hosting.keeper import Keeper
 from idunno.worker.hosting.loads import ROOM_S, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.replays import PrepareReplay
-from idunno.worker.hosting.restarts import SecretSource
+from idunno.worker.hosting.restarts import SettingsSource
 from idunno.worker.hosting.runner import RunnerFactory
 from idunno.worker.hosting.unloader import Unloader
 from idunno.worker.hosting.warm_runners import WarmRunners
@@ -165,10 +165,10 @@ class Agent:
         may_end: Callable[[tuple[str, int]], bool] = lambda key: True,
         on_call: Callable[[], Container[str]] = frozenset,
         prepare_replay: PrepareReplay | None = None,
-        secrets: SecretSource | None = None,
+        settings: SettingsSource | None = None,
         runs: Runs | None = None,
     ) -> None:
-        self._secrets = secrets
+        self._settings = settings
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self.code, self._mismatched = files, code or ModelCode(), mismatched
@@ -496,7 +496,7 @@ class Agent:
             store=self._files,
             code=self.code,
             prepare_replay=self._prepare_replay,
-            secrets=self._secrets,
+            settings=self._settings,
         )
 
     async def _files_of(self, assignment: Assignment) -> Sequence[ModelFile]:

@@ -13,7 +13,13 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.fitting import nodes_for
 from idunno.coordinator.state_machine.schema.commands import Assign
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, WorkerRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import (
+    NEVER_SERVED,
+    ModelRecord,
+    WorkerRecord,
+    deployer_of,
+    ports_of,
+)
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.placement.assignments import assignment_of
 from idunno.scheduler.state.unconfined import is_trusted, runs_code
@@ -144,7 +150,7 @@ class Proofs:
             (record.before == NEVER_SERVED and record.state != "deployed")
             or record.is_upstream  # only some nodes may have its key
             or (code.unconfined and runs_code(record.runtime) and not is_admins)
-            or (record.access.ports and code.network_for not in (("all", "admins") if is_admins else ("all",)))
+            or (ports_of(record) and code.network_for not in (("all", "admins") if is_admins else ("all",)))
             or all(one.node != self._me for one in nodes_for(roster, record.needs, record.files))
         )
         return None if is_excluded else record

@@ -31,7 +31,7 @@ class TrialHost(ModelHost):
     async def _try(self, *, was_worker: bool) -> None:
         await self._register()
         failure = self._loader.failures.get(self.key)
-        has_effects = bool(self.assignment.access.ports)
+        has_effects = bool(self.restarts.settings.ports)
         if self.assignment.has_one_process or self._loader.is_proved(self.key) or (has_effects and not was_worker):
             return
         if was_worker and not self._loader.memory.resident:  # alone, a model may exceed the limit

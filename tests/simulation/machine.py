@@ -28,6 +28,7 @@ from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import PEERS_FILE, Identity, KnownPeers, Secrets, encode_peers
 from idunno.node.node import Node
 from idunno.node.platform import Platform
+from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.runner import Runner
 from tests.simulation.fakes.disk import DiskView, SimDisk
@@ -283,7 +284,7 @@ class Machine:
     async def _spawn_search(self) -> _Search:
         return _Search(self.log)
 
-    async def _spawn_runner(self, environment: str = "", *, gpu: Gpu | None = None) -> Runner:
+    async def _spawn_runner(self, spec: ProcessSpec = PLAIN_PROCESS) -> Runner:
         await asyncio.sleep(self.cost.start_s)
         rng = random.Random(f"{self._seed} runner {self.number} {self.host.network.scheduler.next_serial()}")
         args = f"/{self.name}/", DiskView(self.disk, serial=False), self.cost, rng, self.counts

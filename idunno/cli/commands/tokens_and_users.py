@@ -192,7 +192,7 @@ def users(ctx: click.Context) -> None:
 @users.command("revoke", example="idunno users revoke alice")
 @click.argument("name", type=TEXT)
 @click.option("--keep-name", is_flag=True, help="Never release the name, so that the command is safe to repeat.")
-@click.option("--yes", is_flag=True, help="Do not ask before releasing the name.")
+@click.option("--yes", is_flag=True, help="Do not ask before stopping a model, or releasing the name.")
 def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
     """Revoke the certificate and HTTP keys of the user NAME. The name stays taken, and keeps what
     it owns.
@@ -202,15 +202,21 @@ def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
     from idunno.client.admin.operations import owned_in_words
 
     is_repeatable = keep_name
-    if can_ask() and not (yes or keep_name):
-        planned = work(lambda cluster: cluster.revoke_user(name, dry_run=True))
+    if can_ask() and not yes:
+        planned = work(lambda cluster: cluster.revoke_user(name, keep_name=keep_name, dry_run=True))
         keep_name = not planned.released
         if planned.released:
             note(f"{name} is revoked already, and owns {owned_in_words(planned.owns)}")
             agree("Release the name, and give all that to whoever logs in under it next?")
+        elif planned.ends:
+            note("\n".join(f"this would stop {text}" for text in planned.ends))
+            note(f"to hand over what {name} owns, first run `idunno owner transfer --all-of {name} --to USER`")
+            agree(f"Revoke {name} now?")
     done = work(lambda cluster: cluster.revoke_user(name, keep_name=keep_name))
     what = "released" if done.released else "revoked" if done.changed else "is revoked already"
     result(done, f"{name} {what}")
+    if done.keeps:
+        note(f"these serve on, with secrets that {name} may know: {', '.join(done.keeps)}")
     if not done.released:
         note(f"the name stays taken, and owns {owned_in_words(done.owns)}")
     if done.owns and (done.owns.models or done.owns.applications or done.owns.schedules or done.owns.files):

@@ -202,7 +202,8 @@ class Operations(Base):
 
         The name keeps what it owns. A second call releases the name, so that the next user to log
         in under it owns all that. With `keep_name` it never does, and is safe to repeat. With
-        `dry_run`, nothing changes. Raises NotFound.
+        `dry_run`, nothing changes. The response lists the versions that stop, and those that keep
+        the user's secrets. Raises NotFound.
 
         >>> (await cluster.revoke_user("alice", keep_name=True)).owns
         """
@@ -214,10 +215,13 @@ class Operations(Base):
         if owns is not None:
             owns = msgspec.structs.replace(owns, schedules=[info.name for info in schedules if info.owner == name])
         released = state == "revoked" and not keep_name
-        done = Revocation(name, released, changed=released or state != "revoked", owns=owns)
+        versions = await compat.departure(self, name)
+        done = Revocation(name, released, released or state != "revoked", owns, versions.keeps, versions.ends)
         if done.changed and not dry_run:
             # Somebody else may revoke the user meanwhile, which must not turn this into a release.
             await self._change_routes(USER_REVOKE, RevokeName(name, new_request(), keep_name=not released))
+            for text in done.ends:
+                log.warning("this stops %s", text)
             if stopped := [info.name for info in schedules if info.runs_as == name]:
                 log.warning(
                     "these schedules run as %s, and fail until they are transferred or accepted (`idunno schedule accept`): %s",

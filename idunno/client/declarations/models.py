@@ -41,6 +41,7 @@ from idunno.scheduler.api.applications import (
     ModelSettings,
     StoredModel,
 )
+from idunno.scheduler.api.calls import FROM_FILE
 
 if TYPE_CHECKING:
     from idunno.client.groups import Client
@@ -75,7 +76,7 @@ async def model_steps(
     alias = resolved.followed
     provisions.check_source(resolved.source, alias)
     shown = f"{alias} ({resolved.source})" if alias else entry.path
-    request = replace(request, path=replace(resolved, followed=rollouts.FILE + alias, inherits_needs=False))
+    request = replace(request, path=replace(resolved, followed=FROM_FILE + alias, inherits_needs=False))
     if stored is None:
         await machines.check(cluster, name, entry.needs)
         return [Step(Change("add", "model", name, shown), partial(run_deploy, cluster, request, Listener()))]

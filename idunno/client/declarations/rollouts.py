@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from idunno.scheduler.api.applications import DeployHistory
+from idunno.scheduler.api.calls import FROM_FILE
 
-FILE: Final = "file:"
-"""Begins the `followed` of all that `apply` deploys. Any alias comes after it."""
 REJECTIONS: Final = {
     "rollback": "was rolled back",
     "rule": "was rolled back by its rule",
@@ -27,7 +26,9 @@ def decide(history: DeployHistory, fingerprint: str, alias: str, *, is_serving: 
     if history.coming in same:
         return Verdict(f"is in a rollout as version {history.coming}")
     # A rule must not promote what is no longer asked for. Rollouts begun by hand stay.
-    is_obsolete = any(past.version == history.coming and past.followed.startswith(FILE) for past in history.deploys)
+    is_obsolete = any(
+        past.version == history.coming and past.followed.startswith(FROM_FILE) for past in history.deploys
+    )
     if history.serving and (is_serving or history.serving in same):
         return Verdict(f"already serves as version {history.serving}", is_obsolete, may_configure=True)
     if same and (last := same[max(same)]).rejected:
@@ -38,7 +39,7 @@ def decide(history: DeployHistory, fingerprint: str, alias: str, *, is_serving: 
     chosen = [
         past.version
         for past in history.deploys
-        if not past.rejected and (past.followed == alias or past.followed.startswith(FILE))
+        if not past.rejected and (past.followed == alias or past.followed.startswith(FROM_FILE))
     ]
     newest = max(history.serving, history.coming)
     if alias and chosen and chosen[-1] in same and chosen[-1] < newest:

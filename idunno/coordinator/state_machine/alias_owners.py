@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING
 
 from idunno.base.aliases import aliases_of, hidden_by
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.coordinator.state_machine.ownership import creator
+from idunno.coordinator.state_machine.ownership import creator, owner_of
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.configs import SetConfig
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
 def check_aliases(command: c.Command, actor: Actor, machine: ClusterStateMachine) -> None:
     """Raises PermissionDenied or Conflict if the command brings a new name that shares requests
     with one of another owner."""
-    if isinstance(command, c.Deploy) and machine.registry.find(command.model) is None:
+    if isinstance(command, c.Deploy | SetConfig) and not owner_of(machine, MODEL, command.model):
         name = command.model
         ahead = [name, *aliases_of(name)]  # an application goes before the model of its name
     elif isinstance(command, c.SetApplication) and machine.applications.find(command.application.name) is None:
@@ -37,8 +39,8 @@ def check_aliases(command: c.Command, actor: Actor, machine: ClusterStateMachine
         return
     actor = creator(machine, command, actor)
     for other in (*ahead, *hidden_by(name)):
-        owner = _owner(other, machine)
-        if owner is None or owner == actor.name:
+        owner = _owner(other, machine) or machine.configs.record(other).claimed_by
+        if owner in ("", actor.name):
             continue
         text = f"{other} belongs to {owner}"
         if not actor.may(Role.ADMIN):

@@ -12,19 +12,22 @@ import msgspec
 
 from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.base.times import age_text, iso_time
+from idunno.coordinator.state_machine import hand_over, trust
 from idunno.coordinator.state_machine.machine_state import Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import can_transfer, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.applications import StageRecord
+from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import SYSTEM, description_name, model_of
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult, PutDone
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret, SetTarget
-from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
+from idunno.coordinator.state_machine.schema.team_commands import MODEL, RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
 from idunno.models.hosted.access import port_list
+from idunno.models.hosted.config import entries
 from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import user_of
 
@@ -39,7 +42,8 @@ def changes_of(machine: MachineState, command: c.Command, actor: Actor) -> list[
     rule = RULES.get(type(command))
     if rule is None or (actor.role is Role.NODE and isinstance(command, _UPKEEP)):
         return []
-    return list(rule(command, machine))
+    implied = _granted_by(command, machine, actor) if isinstance(command, Transfer) else ()
+    return [*rule(command, machine), *implied]
 
 
 def record(
@@ -127,6 +131,12 @@ def _deploy(command: c.Deploy, machine: MachineState) -> Iterator[RecordChange]:
     )
 
 
+def _set_config(command: SetConfig, machine: MachineState) -> Iterator[RecordChange]:
+    """Without the values of variables: one may be a secret that was set by mistake."""
+    given = [key if "." in key else f"{key} {value}".rstrip() for key, value in entries(command.given).items()]
+    yield _change(machine, "model.config", command.model, _listed(*given, *(f"unset {key}" for key in command.unset)))
+
+
 def _promote(command: c.Promote, machine: MachineState) -> Iterator[RecordChange]:
     if (rollout := machine.registry.rollout(command.model)) is not None:
         yield _change(machine, "model.promote", command.model, f"version {rollout.version} to {command.percent}%")
@@ -191,6 +201,14 @@ def _transfer(command: Transfer, machine: MachineState) -> Iterator[RecordChange
             yield RecordChange(f"{kind}.transfer", name, f"from {command.owner} to {command.to}", command.owner)
 
 
+def _granted_by(command: Transfer, machine: MachineState, actor: Actor) -> Iterator[RecordChange]:
+    models = [
+        name for kind, name in command.objects if kind == MODEL and can_transfer(machine, kind, name, command.owner)
+    ]
+    if ports := trust.ungranted(machine, command.to, hand_over.ports_to_move(machine, models, command.owner, actor)):
+        yield from _grant_ports(c.GrantPorts(command.to, tuple(ports)), machine)
+
+
 def _share(command: Share, machine: MachineState) -> Iterator[RecordChange]:
     verb = "unshare" if command.remove else "share"
     for kind, name in command.objects:
@@ -229,6 +247,7 @@ RULES: Final[dict[type[Any], Rule]] = {
         "{c.model}",
         "version {c.version}, workers {c.workers_wanted} ({c.workers_min} to {c.workers_max}), batch size {c.batch_size}",
     ),
+    SetConfig: _set_config,
     c.SetRule: _plain("model.set-rule", "{c.model}"),
     c.SetReference: _plain("model.set-reference", "{c.model}", "version {c.version}"),
     c.SetApplication: _set_application,

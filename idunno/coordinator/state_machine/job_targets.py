@@ -9,7 +9,7 @@ from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
-from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, has_one_process
+from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, counts_of, has_one_process
 from idunno.jobs.pipeline import Pipeline, Step
 
 PIPELINES_SINCE: Final = 7
@@ -66,7 +66,8 @@ def _workers_max(machine: MachineState, record: ModelRecord) -> int:
     if has_one_process(record):
         return 0  # it cannot follow the other models to their workers
     fit = len(fitting.nodes_for(machine.roster, record.needs, record.files)) if record.needs else 0
-    return min(filter(None, (record.workers_wanted, record.workers_max, fit)), default=1 << 62)
+    counts = counts_of(record)
+    return min(filter(None, (counts.wanted, counts.maximum, fit)), default=1 << 62)
 
 
 def _pipeline(machine: MachineState, application: ApplicationRecord) -> Pipeline:

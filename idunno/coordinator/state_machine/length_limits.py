@@ -12,9 +12,10 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.ids import check_file_name
+from idunno.base.ids import check_file_name, check_label
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
+from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import check_request
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret, SetTarget
 from idunno.models.hosted import variables
@@ -33,6 +34,8 @@ RULE_BYTES_MAX: Final = 1024
 EVIDENCE_BYTES_MAX: Final = 32 * 1024
 REFERENCE_BYTES_MAX: Final = 256 * 1024
 SEALED_BYTES_MAX: Final = variables.BYTES_MAX + 2 * 1024
+CONFIG_BYTES_MAX: Final = 384 * 1024
+CONFIG_KEYS_MAX: Final = 500
 KEY_BYTES_MAX: Final = 64  # a SHA-256 has 32 bytes
 
 
@@ -67,6 +70,15 @@ def _secret(command: SetSecret | RemoveSecret) -> None:
     variables.check_name(command.name)
     if isinstance(command, SetSecret):
         _check_size("an encrypted secret", len(command.sealed), SEALED_BYTES_MAX)
+
+
+def _config(command: SetConfig) -> None:
+    check_label("model", command.model)
+    _check_size("a change of settings", len(c.encode_command(command)), CONFIG_BYTES_MAX)
+    if len(command.unset) + len(command.sealed) + len(command.given.env) > CONFIG_KEYS_MAX:
+        raise InvalidArgument(f"a change of settings may name {CONFIG_KEYS_MAX} keys: name fewer")
+    if sorted(command.sealed) != sorted(command.given.secrets):
+        raise InvalidArgument("each secret needs both its name and its encrypted value")
 
 
 def _check_size(what: str, size: int, most: int) -> None:
@@ -175,6 +187,7 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     team_commands.Transfer: _ownership,
     team_commands.Share: _ownership,
     team_commands.RecordChange: _change,
+    SetConfig: _config,
     SetSecret: _secret,
     RemoveSecret: _secret,
     SetTarget: lambda command: _check_size("a target", len(command.name) + len(command.sealed), SEALED_BYTES_MAX),

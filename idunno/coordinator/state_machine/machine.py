@@ -24,8 +24,10 @@ from idunno.base.ids import Index
 from idunno.consensus.core.voters import decode_voters, names_voters
 from idunno.coordinator.state_machine import (
     audit_rules,
+    config_changes,
     dataset_changes,
     file_changes,
+    hand_over,
     job_changes,
     job_retention,
     model_changes,
@@ -40,10 +42,10 @@ from idunno.coordinator.state_machine.machine_state import Caller, Handlers, Mac
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
+from idunno.coordinator.state_machine.schema.configs import ConfigTable
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References, model_blocks
-from idunno.coordinator.state_machine.state.configs import ConfigTable
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
@@ -233,6 +235,8 @@ _APPLY: Final[Handlers] = {
     **job_retention.HANDLERS,
     **dataset_changes.HANDLERS,
     **ownership.HANDLERS,
+    **hand_over.HANDLERS,
+    **config_changes.HANDLERS,
     **trust.HANDLERS,
     **audit_rules.HANDLERS,
 }

@@ -9,12 +9,13 @@ import msgspec
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
+from idunno.coordinator.state_machine.schema.configs import ConfigRecord, ConfigTable
 from idunno.coordinator.state_machine.schema.names import ACCURACY, SCHEDULES, description_name, job_of, model_of
-from idunno.coordinator.state_machine.schema.records import Block, ModelRecord, VersionRecord
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References
-from idunno.coordinator.state_machine.state.configs import ConfigTable
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -23,6 +24,7 @@ from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.coordinator.state_machine.state.secrets import SecretTable
 from idunno.coordinator.state_machine.state.shares import Shares
+from idunno.models.hosted.config import NO_CONFIG
 from idunno.wire.calls import Actor
 
 
@@ -109,6 +111,21 @@ class MachineState:
         numbers = self.registry.get(model).version, *self.pinned_versions(model)
         return [one for one in self.registry.versions(model) if one.version in numbers and not one.unloaded_by]
 
+    def versions_in_use(self, model: str) -> list[ModelRecord]:
+        """The versions that serve, are about to, or run a job. A failed deploy is none of them."""
+        serving, pending = self.registry.find(model), self.registry.pending(model)
+        if serving is None:
+            return []
+        numbers = {serving.version, *self.pinned_versions(model)}
+        if pending is not None and pending.state != "failed":
+            numbers.add(pending.version)
+        used = (
+            one
+            for one in self.registry.versions(model)
+            if one.version in numbers or self.ledger.needs(model, one.version)
+        )
+        return [one for one in used if one.state != "failed" or one.before != NEVER_SERVED]
+
     # -- for the handlers --------------------------------------------------------------------------
 
     def emit(self, effect: e.Effect) -> None:
@@ -128,6 +145,13 @@ class MachineState:
         done = do()
         self.recent.add(kind, what, caller.actor.name, caller.request)
         return done
+
+    def forget_name(self, model: str) -> None:
+        """Delete the settings and shares of a name that has no version."""
+        self.secrets.forget_name(model, self.configs.of(model))
+        self.configs.put(ConfigRecord(model, NO_CONFIG))
+        self.shares.forget(MODEL, model)
+        self.emit(e.ModelChanged(model))
 
     def remove_files(self, names: list[str]) -> None:
         for name, versions in self.namespace.remove(names):

@@ -6,10 +6,11 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, NotFound
+from idunno.base.errors import Conflict, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.latency import check_timing
-from idunno.coordinator.state_machine import fitting, trust
+from idunno.coordinator.state_machine import fitting, hand_over, trust
+from idunno.coordinator.state_machine.config_changes import configure_versions
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import first_owners
 from idunno.coordinator.state_machine.schema import commands as c
@@ -19,7 +20,6 @@ from idunno.coordinator.state_machine.schema.names import model_directory, track
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     ModelRecord,
-    deployer_of,
     has_one_process,
     versions_of,
 )
@@ -27,6 +27,7 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
 from idunno.coordinator.state_machine.state.block_references import model_blocks
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
+from idunno.models.hosted.config import CONFIG_SINCE
 
 
 def _needs(machine: MachineState, model: str, version: int) -> bool:
@@ -42,6 +43,12 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
         command = msgspec.structs.replace(command, keep_owner=True)
     owner, *co_owners = first_owners(machine, command, caller.actor)
+    if machine.roster.machine_version >= CONFIG_SINCE and not machine.registry.earlier_result(
+        command.model, caller.request
+    ):
+        command = _checked_against_settings(machine, command, caller.actor.name)
+    if claimed_by := machine.configs.record(command.model).claimed_by:
+        owner, co_owners = claimed_by, []
     done = machine.registry.deploy(
         command,
         caller.actor.name,
@@ -65,7 +72,30 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
                 machine.shares.share(MODEL, command.model, user)
             for name in machine.applications.name_taken(command.model, owner):
                 machine.emit(e.ApplicationChanged(name))
+        if old and machine.roster.machine_version >= CONFIG_SINCE:
+            hand_over.keep_addresses(machine, old[0])
+        if machine.configs.of(command.model):
+            machine.configs.put(msgspec.structs.replace(machine.configs.record(command.model), claimed_by=""))
+            configure_versions(machine, command.model)
     return done
+
+
+def _checked_against_settings(machine: MachineState, command: c.Deploy, deployer: str) -> c.Deploy:
+    """The command, which now says whether it is indirect. Raises Conflict, PermissionDenied."""
+    model, claimed_by = command.model, machine.configs.record(command.model).claimed_by
+    if (
+        claimed_by
+        and not command.keep_owner
+        and deployer not in (claimed_by, *machine.shares.co_owners(MODEL, model, claimed_by))
+    ):
+        raise Conflict(
+            f"{claimed_by} has given the name {model} settings (`idunno config {model}`): deploy with `--keep-owner` "
+            f"to accept them, or delete them with `idunno undeploy {model}`"
+        )
+    is_indirect = trust.is_indirect(machine, command, deployer)
+    if is_indirect and machine.configs.of(model).has_access:
+        raise PermissionDenied(f"{model} has secrets or ports, so this version is refused: {trust.INDIRECT}")
+    return msgspec.structs.replace(command, is_indirect=is_indirect)
 
 
 def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msgspec.Struct:
@@ -83,7 +113,8 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
 
 def check_undeploy(machine: MachineState, model: str) -> None:
     """Raises NotFound, Conflict."""
-    machine.registry.get(model)
+    if not machine.configs.of(model):
+        machine.registry.get(model)
     machine.applications.check_unpinned(model)
     waiting = [job.job for job in machine.ledger.unfinished() if model in dict(versions_of(job))]
     if waiting:
@@ -97,14 +128,13 @@ def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Don
     def undeploy() -> Done:
         check_undeploy(machine, command.model)
         old = machine.registry.versions(command.model)
-        done = machine.registry.undeploy(command.model)
-        machine.shares.forget(MODEL, command.model)
+        done = machine.registry.undeploy(command.model) if old else Done()
         if (description := machine.description(command.model)) is not None:
             machine.remove_files([description])
         machine.remove_files([tracking_name(command.model)])
-        machine.emit(e.ModelChanged(command.model))
+        machine.forget_name(command.model)
         _update_references(machine, command.model, old)
-        if machine.roster.machine_version >= 7:
+        if old and machine.roster.machine_version >= 7:
             for name in machine.applications.model_undeployed(command.model, old[0].owner):
                 machine.emit(e.ApplicationChanged(name))
         return done
@@ -132,7 +162,7 @@ def _update_references(machine: MachineState, model: str, old: list[ModelRecord]
     gone = [record for record in old if all(one.version != record.version for one in now)]
     for record in gone:
         machine.references.remove(model_blocks(record))
-        machine.secrets.remove(deployer_of(record), env_file_name(model, record.version))
+        machine.secrets.forget_version(record)
     kept = {file.name for record in now for file in record.files}
     for file in (file for record in gone for file in record.files):
         if file.name.startswith(model_directory(model)) and file.name not in kept:

@@ -1,21 +1,18 @@
-"""Who owns an object, and the handlers of transfers and shares. The rules of machine.py apply."""
+"""Who owns an object, and the handler of shares. The rules of machine.py apply."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from typing import Final
 
-from msgspec.structs import replace
-
 from idunno.base.aliases import clipper_model, names_with
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.ids import application_named
-from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
-from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.commands import Deploy, SetApplication
-from idunno.coordinator.state_machine.schema.names import SYSTEM, job_directory, schedule_name
-from idunno.coordinator.state_machine.schema.records import held_input
+from idunno.coordinator.state_machine.schema.configs import SetConfig
+from idunno.coordinator.state_machine.schema.names import SYSTEM, schedule_name
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
@@ -25,7 +22,6 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     SCHEDULE,
     USER,
     Share,
-    Transfer,
 )
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.wire.calls import Actor, Role
@@ -41,9 +37,12 @@ def owner_of(machine: MachineState, kind: str, name: str) -> str:
     if kind == FILE:
         version = machine.namespace.find(name)
         return version.owner if version else ""
-    if kind in (MODEL, APPLICATION):
-        record = machine.registry.find(name) if kind == MODEL else machine.applications.find(name)
-        return record.owner if record else ""
+    if kind == MODEL:
+        record = machine.registry.find(name)
+        return record.owner if record else machine.configs.record(name).claimed_by
+    if kind == APPLICATION:
+        application = machine.applications.find(name)
+        return application.owner if application else ""
     return ""
 
 
@@ -56,10 +55,10 @@ def family(machine: MachineState, name: str) -> list[tuple[str, str]]:
     return [pair for pair in dict.fromkeys(pairs) if owner_of(machine, *pair)]
 
 
-def first_owners(machine: MachineState, command: Deploy | SetApplication, actor: Actor) -> tuple[str, ...]:
+def first_owners(machine: MachineState, command: Deploy | SetConfig | SetApplication, actor: Actor) -> tuple[str, ...]:
     """The owner of a new model or application, and then its co-owners. One that joins a family gets
     those of the family, or a co-owner would keep its requests after the share has ended."""
-    if isinstance(command, Deploy):
+    if isinstance(command, Deploy | SetConfig):
         names = names_with(command.model)
     else:
         new = command.application
@@ -70,10 +69,10 @@ def first_owners(machine: MachineState, command: Deploy | SetApplication, actor:
     return (actor.name,)
 
 
-def creator(machine: MachineState, command: Deploy | SetApplication, actor: Actor) -> Actor:
+def creator(machine: MachineState, command: Deploy | SetConfig | SetApplication, actor: Actor) -> Actor:
     """As whom the name of a new model or application is checked. A share of one of the family
     gives no right to the requests of the others."""
-    name = command.model if isinstance(command, Deploy) else command.application.name
+    name = command.model if isinstance(command, Deploy | SetConfig) else command.application.name
     owner = first_owners(machine, command, actor)[0]
     pairs = [(kind, other) for other in names_with(name) for kind in (MODEL, APPLICATION)]
     has_all = all(machine.shares.allows(actor, *pair, owner) for pair in pairs if owner_of(machine, *pair) == owner)
@@ -116,6 +115,8 @@ def _code_lineages(machine: MachineState, name: str, in_job: bool) -> list[tuple
 
 def can_transfer(machine: MachineState, kind: str, name: str, owner: str) -> bool:
     """Whether the owner has some of this object, which a transfer would move."""
+    if kind == MODEL and (claimed_by := machine.configs.record(name).claimed_by):
+        return claimed_by == owner
     if kind == MODEL:
         return any(record.owner == owner for record in machine.registry.versions(name))
     if kind == SCHEDULE:
@@ -140,50 +141,6 @@ def check_recipient(machine: MachineState, name: str, giver: Actor) -> None:
         raise InvalidArgument(f"{name} is a reader, and can change nothing: choose a user or an admin")
 
 
-def _transfer(machine: MachineState, command: Transfer, caller: Caller) -> Done:
-    check_recipient(machine, command.to, caller.actor)
-    owner, to = command.owner, command.to
-    objects = [pair for pair in dict.fromkeys(command.objects) if owner != to and can_transfer(machine, *pair, owner)]
-    for kind, name in objects:
-        if kind == MODEL:
-            _transfer_model(machine, name, owner, to)
-        elif kind == APPLICATION:
-            machine.applications.set(replace(machine.applications.get(name), owner=to))
-            machine.shares.transferred(kind, name, owner, to)
-            machine.emit(e.ApplicationChanged(name))
-        elif kind == SCHEDULE:  # the node then writes its settings
-            machine.shares.transferred(kind, name, owner, to)
-        elif kind == FILE:
-            machine.namespace.transfer(name, owner, to)
-    if jobs := [name for kind, name in objects if kind == JOB]:
-        _transfer_jobs(machine, jobs, owner, to)
-    return Done(changed=bool(objects))
-
-
-def _transfer_model(machine: MachineState, model: str, owner: str, to: str) -> None:
-    """A whole model takes all its versions along, or a rollback would undo the transfer."""
-    is_whole = machine.registry.get(model).owner == owner
-    for record in machine.registry.versions(model):
-        if is_whole or record.owner == owner:
-            machine.registry.set_owner(record, to)
-    if is_whole:
-        machine.shares.transferred(MODEL, model, owner, to)
-    machine.emit(e.ModelChanged(model))
-
-
-def _transfer_jobs(machine: MachineState, jobs: list[str], owner: str, to: str) -> None:
-    """The right to read their blocks moves too."""
-    for job in map(machine.ledger.job, jobs):
-        blocks = [] if job.input_small else list(held_input(job))
-        for file in machine.namespace.below(job_directory(job.job)):
-            for version in machine.namespace.transfer(file, owner, to):
-                blocks += stored_blocks(version)
-        machine.references.add(blocks, to)
-        machine.references.remove(blocks, owner)
-        machine.emit(e.JobChanged(job.job))
-    machine.ledger.transfer(jobs, to)
-
-
 def _share(machine: MachineState, command: Share, caller: Caller) -> Done:
     for kind, name in command.objects:
         if not _is_shareable(machine, kind, name, command.owner):
@@ -203,4 +160,4 @@ def _is_shareable(machine: MachineState, kind: str, name: str, owner: str) -> bo
     return kind in (MODEL, APPLICATION, USER) and owner_of(machine, kind, name) == owner
 
 
-HANDLERS: Final[Handlers] = {Transfer: _transfer, Share: _share}
+HANDLERS: Final[Handlers] = {Share: _share}

@@ -17,6 +17,7 @@ from idunno.coordinator.state_machine.ownership import creator, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands
 from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import (
     ACCURACY,
     SCHEDULES,
@@ -203,9 +204,8 @@ def _check_system_name(name: str, actor: Actor, machine: ClusterStateMachine) ->
             f"job {job} was submitted, so its input cannot be changed; when the job has finished, "
             f"`idunno forget {job}` removes both"
         )
-    record = machine.registry.find(model) if model is not None else None
-    if record is not None:
-        _check_shared(MODEL, record.model, actor, machine, "choose another name")
+    if model is not None:
+        _check_shared(MODEL, model, actor, machine, "choose another name")
     for kept in machine.registry.versions(model) if model is not None else ():
         if any(file.name == name for file in kept.files):
             raise Conflict(
@@ -223,15 +223,15 @@ def _check_model(
     | c.Promote
     | c.Configure
     | c.SetRule
-    | c.SetReference,
+    | c.SetReference
+    | SetConfig,
     actor: Actor,
     machine: ClusterStateMachine,
 ) -> None:
-    model = machine.registry.find(command.model)
-    if model is not None:
+    if owner_of(machine, MODEL, command.model):
         instead = "choose another name" if isinstance(command, c.Deploy) else "leave it as it is"
         _check_shared(MODEL, command.model, actor, machine, instead)
-    elif isinstance(command, c.Deploy):
+    elif isinstance(command, c.Deploy | SetConfig):
         _check_new_name(command.model, creator(machine, command, actor), machine)
     for file in command.files if isinstance(command, c.Deploy) else ():
         check_read(file.name, actor, machine)
@@ -292,9 +292,9 @@ def _check_new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> No
     """Whatever gets the requests for this name so far must be one's own. Other aliases are checked
     outside apply (alias_owners.py)."""
     for one in (name, ENDPOINT + name, name.removeprefix(ENDPOINT)):
-        for kind, found in (("application", machine.applications.find(one)), ("model", machine.registry.find(one))):
-            if found is not None:
-                _check_owner(f"{kind} {one}", found.owner, actor, "choose another name")
+        for kind in (APPLICATION, MODEL):
+            if owner := owner_of(machine, kind, one):
+                _check_owner(f"{kind} {one}", owner, actor, "choose another name")
     endpoint = machine.applications.find(ENDPOINT + name)
     if endpoint is not None and endpoint.owner != actor.name:  # an admin would not notice whose model responds
         raise Conflict(
@@ -362,6 +362,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.SetRule: (Role.USER, _check_model),
     c.JudgeRollout: (Role.NODE, None),
     c.SetReference: (Role.USER, _check_model),
+    SetConfig: (Role.USER, _check_model),
     c.Configure: (Role.USER, _check_model),
     c.SetApplication: (Role.USER, _check_application),
     c.RemoveApplication: (Role.USER, _check_application),

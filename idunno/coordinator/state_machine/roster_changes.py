@@ -7,7 +7,7 @@ import msgspec
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine import trust
+from idunno.coordinator.state_machine import hand_over, trust
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
@@ -105,6 +105,7 @@ def _revoke_user(machine: MachineState, command: c.RevokeUser, caller: Caller) -
         done = machine.roster.revoke_user(command.name, machine.now_ms, keep_name=command.keep_name)
         machine.emit_if(done, e.RosterChanged())
         machine.shares.remove_user(command.name)
+        hand_over.on_revoked(machine, command.name)
         trust.enforce(machine, command.name)
         if machine.roster.user(command.name) is None:
             machine.shares.forget(USER, command.name)

@@ -28,6 +28,7 @@ from blake3 import blake3
 
 from idunno.base.errors import Corrupt, DecodeError, Exhausted, Incompatible
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
+from idunno.coordinator.state_machine.schema.configs import ConfigRecord
 from idunno.coordinator.state_machine.schema.records import (
     STATE_MACHINE_VERSION,
     NodeRecord,
@@ -40,7 +41,6 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import PAGE_WEIGHT, Row
 from idunno.coordinator.state_machine.state.audit_log import AuditRecord
-from idunno.coordinator.state_machine.state.configs import ConfigRecord
 from idunno.coordinator.state_machine.state.job_tasks import JobState
 from idunno.coordinator.state_machine.state.leaps import Leaps
 from idunno.coordinator.state_machine.state.ledger import LedgerState

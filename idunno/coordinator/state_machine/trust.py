@@ -6,12 +6,17 @@
 # Rule 2: A version whose deployer lacks one of them is *denied*: it has failed, and has no workers.
 #         It serves again when the right returns, but never after a revocation, because another
 #         user may get the name.
+# Rule 3: It also has the secrets and ports of its name's settings. These depend on its owner, and
+#         so do its own after a hand-over (hand_over.py). They outlast the owner's revocation, so
+#         that a transfer revives the version, until the user's name is released.
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from idunno.base.errors import Exhausted, NotFound, PermissionDenied
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
+from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.commands import Deploy
@@ -19,7 +24,8 @@ from idunno.coordinator.state_machine.schema.names import model_directory
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
-from idunno.coordinator.state_machine.state.secrets import CLUSTER, SecretRecord
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.coordinator.state_machine.state.secrets import CLUSTER, SecretRecord, holder_of, name_holder
 from idunno.models.hosted.access import Access, port_list
 from idunno.wire.calls import Role
 
@@ -27,14 +33,18 @@ SECRETS_MAX: Final = 200
 """Of one user."""
 TARGETS_MAX: Final = 10
 REVOKED: Final = "its secrets and ports ended when its deployer was revoked: deploy it again"
+INDIRECT: Final = (
+    "it is from a limited key, a watched folder, an upload over HTTP, a training, `sdfs:` or a followed alias: "
+    "run `idunno deploy` with files on your own machine"
+)
 
 
-def _is_user(machine: MachineState, name: str) -> bool:
+def is_user(machine: MachineState, name: str) -> bool:
     return present_actor(machine.roster, name).role in (Role.USER, Role.ADMIN)
 
 
 def check_user(machine: MachineState, name: str) -> None:
-    if not _is_user(machine, name):
+    if not is_user(machine, name):
         raise PermissionDenied("only users and admins have secrets and ports, and limited keys do not: log in as one")
 
 
@@ -43,10 +53,40 @@ def lacking(machine: MachineState, deployer: str, access: Access) -> str:
     for name in access.secrets:
         if machine.secrets.find(deployer, name) is None:
             return f"{deployer} has no secret {name}: as that user, run `idunno secret set {name}`"
-    user = machine.roster.user(deployer)
-    missing = port_list(port for port in access.ports if user is None or port not in user.ports)
-    if missing and present_actor(machine.roster, deployer).role is not Role.ADMIN:
-        return f"{deployer} may not use port {missing}: ask an admin to run `idunno network grant {deployer} {missing}`"
+    return lacking_ports(machine, deployer, access.ports)
+
+
+def ungranted(machine: MachineState, name: str, ports: Iterable[int]) -> list[int]:
+    """Those of the ports that this user may not use."""
+    if present_actor(machine.roster, name).role is Role.ADMIN:
+        return []
+    user = machine.roster.user(name)
+    return [port for port in ports if user is None or port not in user.ports]
+
+
+def lacking_ports(machine: MachineState, user: str, ports: Iterable[int]) -> str:
+    if missing := port_list(ungranted(machine, user, ports)):
+        return f"{user} may not use port {missing}: ask an admin to run `idunno network grant {user} {missing}`"
+    return ""
+
+
+def is_indirect(machine: MachineState, command: Deploy, deployer: str) -> bool:
+    """Whether the deploy comes in one of the ways that get no secrets or ports."""
+    return command.is_indirect or not is_user(machine, deployer) or bool(_foreign_file(machine, command, deployer))
+
+
+def why_no_access(record: ModelRecord) -> str:
+    """Why the version may not have its name's secrets and ports; "" if it may."""
+    return INDIRECT if record.is_indirect or record.source.startswith("sdfs:") else ""
+
+
+def _foreign_file(machine: MachineState, command: Deploy, deployer: str) -> str:
+    """The name of a file that the deployer has not uploaded for this model; "" if there is none."""
+    for file in command.files:
+        owner = machine.namespace.version(file.name, file.version).owner
+        # Files elsewhere may have come by a transfer.
+        if owner != deployer or not file.name.startswith(model_directory(command.model)):
+            return file.name
     return ""
 
 
@@ -55,32 +95,95 @@ def check_deploy(machine: MachineState, command: Deploy, deployer: str) -> None:
     check_user(machine, deployer)
     if why := lacking(machine, deployer, command.access):
         raise PermissionDenied(why)
-    for file in command.files:
-        owner = machine.namespace.version(file.name, file.version).owner
-        # Files elsewhere may have come by a transfer.
-        if owner != deployer or not file.name.startswith(model_directory(command.model)):
-            raise PermissionDenied(
-                f"{file.name} would get the secrets or ports of {deployer}, who has not uploaded it for this model: "
-                "deploy the model from files on your own machine"
-            )
+    if name := _foreign_file(machine, command, deployer):
+        raise PermissionDenied(
+            f"{name} would get the secrets or ports of {deployer}, who has not uploaded it for this model: "
+            "deploy the model from files on your own machine"
+        )
 
 
 def versions_of(machine: MachineState, deployer: str) -> list[ModelRecord]:
-    """The user's kept versions that have secrets or ports."""
+    """The kept versions that have this user's own secrets or ports."""
     records = (record for record in machine.registry.all_versions() if record.access and record.denied != REVOKED)
-    return [record for record in records if deployer_of(record) == deployer]
+    return [record for record in records if deployer_of(record) == deployer and not record.custody]
 
 
 def enforce(machine: MachineState, user: str) -> None:
     """Call this when the user's rights have changed."""
-    is_user = _is_user(machine, user)
-    for secret in () if is_user else machine.secrets.records():
-        if secret.owner == user:
-            machine.secrets.remove(user, secret.name)
-    for record in versions_of(machine, user):
-        if (why := lacking(machine, user, record.access) if is_user else REVOKED) != record.denied:
+    if not is_user(machine, user):
+        for secret in machine.secrets.records():
+            if secret.owner == user:
+                machine.secrets.remove(user, secret.name)
+        if machine.roster.user(user) is None:
+            _forget_secrets_of_names(machine, user)
+    enforce_on(machine, [record for record in machine.registry.all_versions() if _depends_on(record, user)])
+
+
+def enforce_on(machine: MachineState, records: list[ModelRecord]) -> None:
+    """Deny those of the versions that lack a right, and let the others serve."""
+    for record in records:
+        if record.denied != REVOKED and (why := _denial(machine, record)) != record.denied:
             machine.registry.start_over(record, machine.roster.name, denied=why)
             machine.emit(e.ModelChanged(record.model))
+
+
+def _depends_on(record: ModelRecord, user: str) -> bool:
+    if record.access and deployer_of(record) == user:
+        return True
+    return record.owner == user and (bool(record.custody) or record.configured.has_settings)
+
+
+def _forget_secrets_of_names(machine: MachineState, user: str) -> None:
+    """Whoever takes a released user name gets its models, and must not get their secrets."""
+    for version in list(machine.registry.all_versions()):
+        if version.custody and version.owner == user:
+            machine.secrets.forget_version(version)
+            machine.registry.start_over(version, machine.roster.name, denied=REVOKED)
+            machine.emit(e.ModelChanged(version.model))
+    for record in machine.configs.records():
+        if record.claimed_by == user:
+            machine.forget_name(record.model)
+        elif owner_of(machine, MODEL, record.model) == user:
+            machine.secrets.forget_name(record.model, record.config)
+            enforce_on(machine, machine.registry.versions(record.model))
+
+
+def _denial(machine: MachineState, record: ModelRecord) -> str:
+    """Why the version may not run; "" if it may."""
+    if why := _own_denial(machine, record):
+        return why
+    if user := record.configured.overruled_by:
+        return f"{user} has changed its variables or ports since {deployer_of(record)} deployed it: deploy it again"
+    if machine.configs.of(record.model).has_access and (why := why_no_access(record)):
+        return f"it cannot have its name's secrets or ports, since {why}"
+    return lacking_settings(machine, record.model, record.owner)
+
+
+def _own_denial(machine: MachineState, record: ModelRecord) -> str:
+    """As `_denial`, for the secrets and ports with which it was deployed."""
+    if not record.access:
+        return ""
+    if record.custody:
+        return _lacking_copies(machine, record.model, record.owner, holder_of(record), record.access)
+    deployer = deployer_of(record)
+    return lacking(machine, deployer, record.access) if is_user(machine, deployer) else REVOKED
+
+
+def lacking_settings(machine: MachineState, model: str, owner: str) -> str:
+    """Why a version of this owner may not have the name's secrets and ports; "" if it may."""
+    config = machine.configs.of(model)
+    if not config.has_access:
+        return ""
+    return _lacking_copies(machine, model, owner, name_holder(model), Access(config.secrets, config.network))
+
+
+def _lacking_copies(machine: MachineState, model: str, owner: str, holder: str, access: Access) -> str:
+    if not is_user(machine, owner):
+        return f"its owner {owner} is revoked: ask an admin to run `idunno owner transfer {model} --to USER`"
+    for name in access.secrets:
+        if machine.secrets.find(holder, name) is None:
+            return f"its secret {name} was deleted: run `idunno config {model} --secret {name}`"
+    return lacking_ports(machine, owner, access.ports)
 
 
 def _set_secret(machine: MachineState, command: SetSecret, caller: Caller) -> Done:

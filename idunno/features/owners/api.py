@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.structs import AsDataclass
+from idunno.coordinator.api import ByUser
 from idunno.wire.calls import Method, Role
 
 TRANSFER_S: Final = 600.0
@@ -49,6 +50,14 @@ class OwnerPage(msgspec.Struct, frozen=True):
     rows: list[Ownership]  # fewer than PAGE_ROWS on the last page
 
 
+class Departure(msgspec.Struct, frozen=True):
+    """What a user's revocation would do to the versions in use, as in Revocation."""
+
+    keeps: list[str] = []
+    ends: list[str] = []
+
+
+DEPARTURE: Final = Method("owner.departure", ByUser, Departure, Role.ADMIN, provisional=True)
 OWNERS: Final = Method("owner.ls", ListOwners, OwnerPage, Role.READER)
 TRANSFER: Final = Method("owner.transfer", ChangeOwner, OwnerChange, Role.USER, known_by="name")
 SHARE: Final = Method("owner.share", ChangeOwner, OwnerChange, Role.USER, known_by="name")

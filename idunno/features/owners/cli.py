@@ -51,8 +51,9 @@ def ls(user: str | None) -> None:
 def transfer(to: str, **options: str | None) -> None:
     """Hand the model or application NAME over to another user. Its owner and admins may.
 
-    Each version keeps its deployer, and schedules go on running. --all-of also moves files and
-    finished jobs, and works for a revoked user.
+    Its settings move, and schedules go on running. An admin's transfer also moves the secrets and
+    ports of its versions, and its public addresses. --all-of also moves files and finished jobs,
+    and works for a revoked user.
     """
     selected = _selected(options)
     _say(f"transferred to {to}", work(lambda cluster: cluster.transfer(to=to, **selected)))

@@ -32,8 +32,9 @@ class Owners(Base):
     async def transfer(self, name: str = "", *, to: str, schedule: str = "", all_of: str = "") -> OwnerChange:
         """Hand a model or application, a schedule, or all that a user owns over to another user.
 
-        The owner and admins may. Each version keeps its deployer, and schedules go on running.
-        Raises NotFound, PermissionDenied.
+        The owner and admins may. Settings move, and schedules go on running. An admin's transfer
+        also moves the secrets and ports of versions, and public addresses. Raises NotFound,
+        PermissionDenied, and Conflict if the recipient lacks a port.
 
         >>> await cluster.transfer(all_of="ada", to="bea")
         """

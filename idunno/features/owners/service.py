@@ -8,7 +8,8 @@ from itertools import islice
 from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument, NotFound
-from idunno.coordinator.owners import transfer, transfer_files
+from idunno.coordinator.api import ByUser
+from idunno.coordinator.owners import model_owners, transfer, transfer_files
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, family, owner_of
 from idunno.coordinator.state_machine.schema.commands import SINCE
@@ -22,7 +23,7 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     Share,
     Transfer,
 )
-from idunno.features.owners import api
+from idunno.features.owners import api, core
 from idunno.features.owners.api import ChangeOwner, ListOwners, OwnerChange, OwnerPage, Ownership
 from idunno.features.schedules.service.records import Settings
 from idunno.features.schedules.service.service import ScheduleService
@@ -52,6 +53,7 @@ class OwnerService:
         self._node = node
         self._schedules = schedules
         node.server.register(api.OWNERS, self._list)
+        node.server.register(api.DEPARTURE, self._departure)
         node.server.register(api.TRANSFER, self._transfer)
         node.server.register(api.SHARE, partial(self._share, remove=False))
         node.server.register(api.UNSHARE, partial(self._share, remove=True))
@@ -67,9 +69,12 @@ class OwnerService:
         wanted = (row for row in rows if call.request.user in ("", row.owner, *row.co_owners))
         return OwnerPage(list(islice(wanted, api.PAGE_ROWS)))
 
+    async def _departure(self, call: Call[ByUser]) -> api.Departure:
+        return core.of_revocation(await self._node.cluster.read(left_s(call)), call.request.name)
+
     def _objects(self, schedule_owners: dict[str, str]) -> Iterator[tuple[str, str, str]]:
         """The kind, name and owner of each."""
-        yield from ((MODEL, record.model, record.owner) for record in self._node.machine.registry.models())
+        yield from ((MODEL, model, owner) for model, owner in model_owners(self._node.machine).items())
         yield from ((APPLICATION, record.name, record.owner) for record in self._node.machine.applications.each())
         yield from ((SCHEDULE, name, owner) for name, owner in schedule_owners.items())
         yield from (
@@ -90,8 +95,9 @@ class OwnerService:
             unaccepted = [settings for settings in await self._schedules.running_as(owner) if settings.owner == to]
             selection.objects.extend((SCHEDULE, settings.spec.name) for settings in unaccepted)
         objects = [pair for pair in selection.objects if pair[0] != SCHEDULE]
+        warnings = list(core.of_transfer(self._node.machine, selection.names(MODEL), owner, to, call.actor))
         await transfer(self._node.cluster, call.actor, objects, owner, to)
-        warnings = [await self._schedules.transfer(call, name, owner, to) for name in selection.names(SCHEDULE)]
+        warnings += [await self._schedules.transfer(call, name, owner, to) for name in selection.names(SCHEDULE)]
         await self._node.cluster.read(left_s(call))
         if not is_all:
             return selection.result([*filter(None, warnings), *self._not_covered(call.request, to)])
@@ -123,7 +129,9 @@ class OwnerService:
             command = Share(tuple(selection.objects[at : at + OBJECTS_MAX]), owner, user, remove)
             await self._node.cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         if not remove:
-            return selection.result(list(self._not_covered(call.request, owner)))
+            covered = await self._all_of(owner) if call.request.kind == USER else selection
+            readers = core.of_share(self._node.machine, covered.names(MODEL), user)
+            return selection.result([*readers, *self._not_covered(call.request, owner)])
         if call.request.kind == USER:
             selection = await self._all_of(owner)
         shares = (await self._node.cluster.read(left_s(call))).shares

@@ -21,7 +21,7 @@ from idunno.base.compat import ANSWERS_NONE, STRICT_REFUSAL
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, ports_of
 from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
 from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.models.signature import Signature
@@ -198,7 +198,7 @@ class Replayer:
         self._result = api.Replay(against, incomplete="" if self.has_rows else _shortened(why))
 
     async def run(self, runner: Runner, new: Signature | None) -> None:
-        if self._version.access.ports and (new is None or not new.route):
+        if ports_of(self._version) and (new is None or not new.route):
             self._result = replace(self._result, incomplete="it has a network, so a row may have effects")
             return
         if self._old is not None and self._old.image is not None and (new is None or new.image != self._old.image):

@@ -15,7 +15,7 @@ from idunno.models.hosted.variables import BYTES_MAX, check_name
 
 @group("secret", section=Section.MODELS, brief="secrets for models", example="idunno secret ls")
 def secret() -> None:
-    """Manage your secrets, which `deploy --secret NAME` passes as environment variables."""
+    """Manage your secrets, which `--secret` of `config` or `deploy` passes as variables."""
 
 
 @secret.command("set", example="idunno secret set DATABASE_URL", context_settings={"allow_extra_args": True})
@@ -23,8 +23,8 @@ def secret() -> None:
 def set_secret(name: str) -> None:
     """Set the secret NAME, from a prompt or from standard input.
 
-    One line break at the end is dropped. The processes that use the secret restart in turn, and
-    the command waits for that.
+    A value of one line loses its line break; one of several, such as a PEM key, is kept exactly.
+    The processes that use the secret restart in turn, and the command waits for that.
     """
     if "=" in name or click.get_current_context().args:
         raise usage("give only the name, and the value at the prompt or on standard input: others can see arguments")
@@ -40,9 +40,12 @@ def read_secret(prompt: str, command: str) -> str:
     if len(content) > BYTES_MAX:
         raise usage(f"standard input is too long: a secret has at most {BYTES_MAX:,} bytes")
     try:
-        value = document_text(content).removesuffix("\n").removesuffix("\r")
+        value = document_text(content)
     except UnicodeDecodeError:
         raise usage("standard input is not text: encode it, for example with `base64`") from None
+    line = value.removesuffix("\n").removesuffix("\r")
+    if "\n" not in line.rstrip():  # as from `echo`
+        value = line
     if not value:  # the command before the pipe has probably failed
         raise usage(f"standard input is empty: give the value, as in `idunno {command} < FILE`")
     return value
@@ -52,8 +55,8 @@ def read_secret(prompt: str, command: str) -> str:
 def ls() -> None:
     """List your secrets and the models that use them. No command shows a value."""
     secrets = work(lambda cluster: cluster.secrets())
-    rows = [(one.name, f"{one.updated[:19]}Z", one.models or None) for one in secrets]
-    result(secrets, lambda: render.table(["name", "updated", "models"], rows))
+    rows = [(one.name, f"{one.updated[:19]}Z", one.models or None, one.copies or None) for one in secrets]
+    result(secrets, lambda: render.table(["name", "updated", "models", "copies"], rows))
 
 
 @secret.command("rm", example="idunno secret rm DATABASE_URL")

@@ -22,11 +22,15 @@ def variables_of(folder: Path) -> dict[str, str]:
     return checked_variables(model_toml.of_folder(folder).env | launch_of(folder).env)
 
 
-def set_variables(folder: Path, secrets: Mapping[str, str]) -> None:
-    """Call this only in a process of the model's own, before its code is imported."""
-    os.environ.update({**variables_of(folder), **secrets})
+def set_variables(
+    folder: Path, secrets: Mapping[str, str], name_variables: Mapping[str, str], name_secrets: Mapping[str, str]
+) -> None:
+    """Call this only in a process of the model's own, before its code is imported. The deploy's
+    flags override the name's settings, which override model.toml."""
+    os.environ.update({**variables_of(folder), **name_variables, **name_secrets, **launch_of(folder).env, **secrets})
     time.tzset()
-    text.MASKS[:] = [Mask(secrets.values()).text] if secrets else []
+    hidden = [*secrets.values(), *name_secrets.values()]
+    text.MASKS[:] = [Mask(hidden).text] if hidden else []
 
 
 def published(signature: Signature, folder: Path, secrets: Mapping[str, str]) -> Signature:

@@ -1,13 +1,34 @@
-"""The settings of a model's name, which last through deploys, rollbacks and transfers."""
+"""The settings of a model's name, which last through deploys, rollbacks and transfers.
+
+A setting has one value, or several items in a tuple or dict. Its *key* is its flag without the
+dashes, and that of an item adds the item's name: `memory`, `env.THRESHOLD`, `network.5432`.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from collections.abc import Iterable
+from typing import Any, Final
 
 import msgspec
+from msgspec.structs import asdict, replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
+from idunno.models.hosted.access import checked_ports
+from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.sizes import exact_size, size_in
+from idunno.models.hosted.variables import checked_variables
 
 CONFIG_SINCE: Final = 9
 """The state machine version that brought them."""
+MEMORY_MIN: Final = 10**7
+"""Less than any process needs, so a number without its unit is refused."""
+MEMORY_MAX: Final = 10**15
+WORKERS_MAX: Final = 10_000
+HOSTS_MAX: Final = 20
+_HOST_LABEL: Final = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9])?")
+_HEALTH_PATH: Final = re.compile(r'/[!"$-~]{0,499}')
 
 
 class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -28,5 +49,132 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     def __bool__(self) -> bool:
         return self != NO_CONFIG
 
+    @property
+    def counts(self) -> WorkerCounts:
+        return WorkerCounts(self.workers, self.min_workers, self.max_workers)
+
+    @property
+    def has_access(self) -> bool:
+        """Whether it has secrets or ports."""
+        return bool(self.secrets or self.network)
+
+    @property
+    def for_code(self) -> ModelConfig:
+        """The settings that change what a model's code does."""
+        return ModelConfig(env=self.env, secrets=self.secrets, network=self.network)
+
 
 NO_CONFIG: Final = ModelConfig()
+_SINGULARS: Final = {"secrets": "secret", "hosts": "host"}
+KEYS: Final = {field: _SINGULARS.get(field, field.replace("_", "-")) for field in ModelConfig.__struct_fields__}
+"""The key of each field."""
+
+
+def entries(config: ModelConfig) -> dict[str, str]:
+    """The value of each key that is set, for display; "" if the key says it all."""
+    found: dict[str, str] = {}
+    for field, value in asdict(config).items():
+        key = KEYS[field]
+        if isinstance(value, dict):
+            found |= {f"{key}.{name}": text for name, text in value.items()}
+        elif isinstance(value, tuple):
+            found |= {f"{key}.{item}": "" for item in value}
+        elif value is True:
+            found[key] = ""
+        elif value:
+            found[key] = exact_size(value) if field == "memory" else str(value)
+    return found
+
+
+def changed(config: ModelConfig, given: ModelConfig, unset: Iterable[str] = ()) -> ModelConfig:
+    """The settings without the keys in `unset`, and then with those that are `given`. Items are
+    added to the present ones. Raises InvalidArgument."""
+    # A variable may become a secret, or the reverse.
+    replaced = [*(f"env.{name}" for name in given.secrets), *(f"secret.{name}" for name in given.env)]
+    for key in (*unset, *replaced):
+        config = without(config, key)
+    if not config.hosts and not given.hosts:  # a later host must not be public by surprise
+        config = replace(config, public=False)
+    merged = {field: _merged(getattr(config, field), value) for field, value in asdict(given).items()}
+    return checked(ModelConfig(**merged))
+
+
+def _merged(old: Any, new: Any) -> Any:
+    if isinstance(old, dict):
+        return dict(sorted((old | new).items()))
+    if isinstance(old, tuple):
+        return tuple(sorted({*old, *new}))
+    return new or old
+
+
+def without(config: ModelConfig, key: str) -> ModelConfig:
+    """Raises InvalidArgument if no setting has such a key."""
+    name, has_item, item = key.partition(".")
+    field = next((field for field, its_key in KEYS.items() if name in (field, its_key)), None)
+    if field is None:
+        raise InvalidArgument(
+            f"there is no setting {name[:80]!r}: name one of {', '.join(KEYS.values())}, or an item such as env.NAME"
+        )
+    value = getattr(config, field)
+    if not has_item:
+        return replace(config, **{field: getattr(NO_CONFIG, field)})
+    if isinstance(value, dict):
+        return replace(config, **{field: {one: text for one, text in value.items() if one != item}})
+    if isinstance(value, tuple):
+        item = normal_host(item) if field == "hosts" else item
+        return replace(config, **{field: tuple(one for one in value if str(one) != item)})
+    raise InvalidArgument(f"{KEYS[field]} has only one value: write {KEYS[field]}, not {key[:80]!r}")
+
+
+def checked(config: ModelConfig) -> ModelConfig:
+    """Raises InvalidArgument."""
+    checked_variables(dict.fromkeys(config.secrets, "") | config.env)
+    if twice := [name for name in config.secrets if name in config.env]:
+        raise InvalidArgument(f"{some_of(twice)} is both a variable and a secret: give it once")
+    checked_ports(config.network)
+    if config.memory and not MEMORY_MIN <= config.memory <= MEMORY_MAX:
+        raise InvalidArgument(f"{config.memory:,} bytes are no memory limit: write a size such as 2GB or 512MB")
+    _check_counts(config.counts)
+    if config.health and not _HEALTH_PATH.fullmatch(config.health):
+        raise InvalidArgument(f"{config.health[:80]!r} is no health path: write it as in a URL, such as /health")
+    if len(config.hosts) > HOSTS_MAX:
+        raise InvalidArgument(f"these are {len(config.hosts)} host names, but the limit is {HOSTS_MAX}")
+    for host in config.hosts:
+        _check_host(host)
+    if config.public and not config.hosts:
+        raise InvalidArgument("only a host name can be public: give one too, as with `--host churn.example.com`")
+    return config
+
+
+def _check_counts(counts: WorkerCounts) -> None:
+    if min(counts) < 0 or max(counts) > WORKERS_MAX:
+        raise InvalidArgument(f"a count of workers must be 1 to {WORKERS_MAX}")
+    if 0 < counts.maximum < counts.minimum:
+        raise InvalidArgument(f"at least {counts.minimum} and at most {counts.maximum} workers is impossible")
+
+
+def _check_host(host: str) -> None:
+    labels = host.split(".")
+    is_address = re.fullmatch(r"[0-9]+|0x[0-9a-f]*", labels[-1])  # as browsers decide
+    if len(host) > 253 or is_address or not all(map(_HOST_LABEL.fullmatch, labels)):
+        raise InvalidArgument(
+            f"{host[:80]!r} is no host name: write one in ASCII, such as churn.example.com, without a scheme or port"
+        )
+    if labels[-1] == "localhost":
+        raise InvalidArgument(f"{host} cannot be assigned: NAME.localhost leads to the app NAME with no setting")
+
+
+def normal_host(host: str) -> str:
+    """A host name in its stored form."""
+    return host.strip().lower().removesuffix(".")
+
+
+def memory_bytes(size: int | str) -> int:
+    """A limit that is given in bytes, or with its unit. Raises InvalidArgument."""
+    if not isinstance(size, str):
+        return size
+    if re.fullmatch(r"[0-9]{1,18}", size):
+        return int(size)
+    if count := size_in(size):
+        return count
+    raise InvalidArgument(f"{size[:40]!r} is no memory limit: write a size such as 2GB, 512MB or 1.5GiB")

@@ -21,6 +21,7 @@ from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.protocols.registry import check_protocol
 from idunno.models.hosted.needs import checked_labels
+from idunno.models.hosted.sizes import size_in
 from idunno.node.system.disk import replace_file
 
 HTTP_ADDRESSES_MAX: Final = 64
@@ -28,7 +29,6 @@ HTTP_ADDRESSES_MAX: Final = 64
 STOP_S: Final = 10
 """The longest that a stop takes, apart from waiting for load balancers and requests."""
 CONFIG_FILE: Final = "node.toml"
-SIZES: Final = {"MB": 10**6, "GB": 10**9, "TB": 10**12, "MiB": 2**20, "GiB": 2**30, "TiB": 2**40}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -273,8 +273,7 @@ def _public(protocol: str, options: list[str]) -> tuple[str, bool]:
 
 def parse_size(field: str, text: str) -> int:
     """Parse a size such as "4 GB" or "512 MiB". Raises InvalidArgument, which names the field."""
-    match = re.fullmatch(r"([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([MGT]i?B)", text)
-    size = int(float(match[1]) * SIZES[match[2]]) if match is not None else 0
+    size = size_in(text)
     if not size:
         raise InvalidArgument(f'{field}={text[:40]!r} in {CONFIG_FILE} is not a size, such as "4 GB" or "512 MB"')
     return size

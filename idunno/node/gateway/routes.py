@@ -18,7 +18,7 @@ from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.job_targets import has_typed_stages
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import tracking_name
-from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, ports_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.gateway.inference.core.request import ModelRoute
@@ -134,8 +134,10 @@ class GatewayRoutes:
             digest="" if signature is None else rules_of(signature),
             signature_pending=signature is None and version.read_task is not None and not version.was_tried,
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
-            has_network=bool(record.access.ports),
-            has_secrets=bool(record.access.secrets),
+            has_network=bool(ports_of(record)),
+            has_secrets=bool(
+                record.access.secrets or record.custody or self._machine.configs.of(record.model).for_code
+            ),
             is_typed=version.is_typed,
             holders=tuple(ready),
         )

@@ -12,6 +12,7 @@ import math
 import os
 import socket
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, Unauthenticated
@@ -81,7 +82,7 @@ class UserCalls:
             self._is_saving = False
 
     async def serve(self, connection: socket.socket, who: Connect) -> None:
-        await self._serve(connection, lambda: self._peer(who))
+        await self._serve(connection, lambda: replace(self._peer(who), is_gateway=True))
 
     def _peer(self, who: Connect) -> Peer:
         """Raises Unauthenticated."""

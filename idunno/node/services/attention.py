@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
-from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.schema.records import ModelRecord, counts_of
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.scheduler.api.canary import CanaryReport
@@ -113,10 +113,10 @@ def lacking_workers(models: Iterable[ModelRecord], reported: Sequence[Attention]
     that is away counts."""
     explained = {entry.model for entry in reported if entry.kind == "model-setup"}
     for record in models:
-        if record.workers_min > 1 and record.state == "deployed" and not record.unloaded_by:
+        if counts_of(record).minimum > 1 and record.state == "deployed" and not record.unloaded_by:
             name, count = record.model, sum(worker.state != "failed" for worker in record.workers)
-            if count < record.workers_min and name not in explained:
-                title = f"{name} has {count} of at least {record.workers_min} workers"
+            if count < counts_of(record).minimum and name not in explained:
+                title = f"{name} has {count} of at least {counts_of(record).minimum} workers"
                 why = "No other machine can take it. Add one, or lower its --min-workers."
                 yield Attention("soon", title, why, f"idunno explain {name}", model=name, kind="model-workers")
 

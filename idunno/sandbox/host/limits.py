@@ -62,8 +62,11 @@ class SizeLimit(str):
     """A reason to kill a process that a node with more memory or disk would not have."""
 
 
-async def exceeded_limit(pid: int, folder: str, limits: Limits, exempt_bytes: Callable[[], int]) -> str:
-    """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting."""
+async def exceeded_limit(
+    pid: int, folder: str, limits: Limits, exempt_bytes: Callable[[], int], own_limit: Callable[[], int] = int
+) -> str:
+    """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting.
+    `own_limit`: its model's, of memory. The node can bear a late check of that one."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
     while True:
@@ -94,10 +97,19 @@ async def exceeded_limit(pid: int, folder: str, limits: Limits, exempt_bytes: Ca
                 f"it took {megabytes(resident + in_files)} of memory, and may take "
                 f"{megabytes(limits.memory_bytes)} (model_memory in node.toml)"
             )
+        if why := above_own_limit(resident + in_files, own_limit()):
+            return why
         if threads > limits.threads:
             return f"it started {threads} threads, and may have {limits.threads}"
         pause_s = until_beat_s(IDLE_S) if ticks == before else BUSY_S
         await asyncio.sleep(max(POLL_MIN_S, min(pause_s, left / MEMORY_BYTES_PER_S)))
+
+
+def above_own_limit(memory_bytes: int, limit: int) -> str:
+    """Why a process of this size must end; "" if it need not, or the limit is 0."""
+    if not 0 < limit < memory_bytes:
+        return ""
+    return f"it took {megabytes(memory_bytes)} of memory, and may take {megabytes(limit)} (`idunno config --memory`)"
 
 
 def memory_of(pid: int) -> int:

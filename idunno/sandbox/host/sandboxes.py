@@ -28,7 +28,7 @@ from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.connect_calls import supervise_connects
-from idunno.sandbox.host.limits import Limits, PrintMeter, exceeded_limit, memory_of
+from idunno.sandbox.host.limits import Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
 
 log = logging.getLogger("idunno.worker")
@@ -83,6 +83,8 @@ class Sandbox:
         """The limit for which the process was ended, as a sentence."""
         self.copied_bytes = 0
         """What the node has put into `own`. It does not count towards the disk limit."""
+        self.memory_limit = 0
+        """That of its model, in bytes; 0: only the node's applies."""
         self.slows_prints = False
         """Above the print limit, it waits instead of ending: callers can make an app print."""
         self.before_removal: list[Callable[[], Awaitable[None]]] = []
@@ -128,10 +130,19 @@ class Sandbox:
 
     async def _enforce(self, limits: Limits) -> None:
         try:
-            self.kill_for(await exceeded_limit(self.transport.get_pid(), self.own, limits, lambda: self.copied_bytes))
+            pid = self.transport.get_pid()
+            why = await exceeded_limit(pid, self.own, limits, lambda: self.copied_bytes, lambda: self.memory_limit)
+            self.kill_for(why)
         except Exception:
             log.exception("limits of a process not watched")
             self.kill_for("its limits could not be watched")
+
+    def kill_if_too_large(self) -> bool:
+        """Check `memory_limit` now. Returns whether the process was above it."""
+        why = above_own_limit(self.memory_bytes, self.memory_limit) if self.memory_limit else ""
+        if why:
+            self.kill_for(why)
+        return bool(why)
 
     def kill_for(self, kill_reason: str) -> None:
         if not self.pipes.exited.is_set():

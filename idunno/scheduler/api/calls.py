@@ -27,6 +27,10 @@ class FileVersion(msgspec.Struct, frozen=True):
     version: int
 
 
+FROM_FILE: Final = "file:"
+"""Begins the `followed` of all that `apply` deploys. Any alias comes after it."""
+
+
 class DeployModel(msgspec.Struct, frozen=True):
     model: str
     runtime: str
@@ -54,6 +58,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     access: Access = NO_ACCESS  # needs state machine version 8
     sealed_env: bytes = b""  # the values of `access.env_file`, from `secret.seal`
     replication: str = ""  # as in ModelRecord; needs state machine version 9
+    is_upload: bool = False  # it came over HTTP; the node that receives it says so
 
     @property
     def is_guarded(self) -> bool:

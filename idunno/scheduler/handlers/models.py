@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -22,6 +23,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import NodeId, check_label
 from idunno.base.times import iso_time
+from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.permissions import check_gpu
@@ -37,6 +39,7 @@ from idunno.coordinator.state_machine.schema.commands import (
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, UPSTREAM, ModelFile, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.models.hosted.access import NO_ACCESS
+from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.replication import REPLICATION_SINCE
@@ -46,6 +49,7 @@ from idunno.scheduler.api.calls import (
     CHECK_NEEDS,
     DEPLOY,
     DEPLOY_GUARDED,
+    FROM_FILE,
     GET_MODEL,
     LOAD,
     MODELS,
@@ -118,10 +122,15 @@ class ModelCalls(Handlers):
     async def deploy(self, call: Call[DeployModel]) -> ModelInfo:
         _check_deploy(call.request)
         method = DEPLOY_GUARDED if call.request.is_guarded else DEPLOY
-        return await self._at_leader(method, self._deploy, call)
+        request = msgspec.structs.replace(call.request, is_upload=True) if call.peer.is_gateway else call.request
+        here = partial(self._deploy, request, call.actor)
+        if is_forwarded(call):
+            return await here(left_s(call))
+        return await self._cluster.ask_leader(
+            method, request, here, timeout_s=left_s(call), actor=call.actor, again=True
+        )
 
-    async def _deploy(self, call: Call[DeployModel], timeout_s: float) -> ModelInfo:
-        request, actor = call.request, call.actor
+    async def _deploy(self, request: DeployModel, actor: Actor, timeout_s: float) -> ModelInfo:
         if self._leading() is None:
             raise NotLeader("this node is not the scheduler yet")
         check_kind(request.runtime)
@@ -172,9 +181,11 @@ class ModelCalls(Handlers):
             access=request.access or NO_ACCESS,  # msgspec omits only the default itself, and 0.4.0 lacks the field
             sealed_env=request.sealed_env,
             replication=request.replication,
+            is_indirect=_is_indirect(request) and machine.roster.machine_version >= CONFIG_SINCE,
             assign=(),
         )
-        command = msgspec.structs.replace(command, assign=self._first_workers(command, actor.name))
+        placed = _with_counts_of_name(command, machine.configs.of(request.model))
+        command = msgspec.structs.replace(command, assign=self._first_workers(placed, actor.name))
         if machine.roster.machine_version >= 7:
             command = msgspec.structs.replace(
                 command, source=request.source, fingerprint=request.fingerprint, followed=request.followed
@@ -336,6 +347,20 @@ class ModelCalls(Handlers):
         except IdunnoError as error:
             raise Unconfirmed(f"the batch size is set; {request.model} cannot be read: {error}") from None
         return model_info(machine, machine.registry.get(request.model))
+
+
+def _is_indirect(request: DeployModel) -> bool:
+    """Whether somebody else than the deployer may have chosen the files."""
+    follows_alias = request.followed.startswith(FROM_FILE) and request.followed != FROM_FILE
+    return request.is_unattended or request.is_upload or follows_alias or request.source.startswith("sdfs:")
+
+
+def _with_counts_of_name(command: Deploy, config: ModelConfig) -> Deploy:
+    if command.workers_wanted or command.workers_min or command.workers_max:
+        return command
+    return msgspec.structs.replace(
+        command, workers_wanted=config.workers, workers_min=config.min_workers, workers_max=config.max_workers
+    )
 
 
 def _check_deploy(request: DeployModel) -> None:

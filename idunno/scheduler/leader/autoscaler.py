@@ -6,7 +6,12 @@ from typing import Final
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, has_one_process
+from idunno.coordinator.state_machine.schema.records import (
+    ModelRecord,
+    counts_of,
+    deployer_of,
+    has_one_process,
+)
 from idunno.scheduler.core.common.messages import Key
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
@@ -20,7 +25,7 @@ INTERVAL_MS: Final = 1_000
 
 def _minimum(record: ModelRecord) -> int:
     """The workers that keep it loaded. An app's only process may hold state, or work by itself."""
-    return 1 if has_one_process(record) else record.workers_min
+    return 1 if has_one_process(record) else counts_of(record).minimum
 
 
 class Autoscaler:

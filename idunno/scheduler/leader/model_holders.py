@@ -116,7 +116,7 @@ class ModelHolders:
     def candidates(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
         """The present nodes that may hold this version."""
         roster = self._cluster.machine.roster
-        choose = holders.eligible_among if version.needs or version.access.ports else holders.eligible
+        choose = holders.eligible_among if version.needs or self._has_ports(version) else holders.eligible
         nodes = choose(self._nodes_for(version, deployer), self._me, self._config.scheduler_works)
         return self.unconfined.candidates(nodes, roster, deployer, version.runtime)
 
@@ -185,6 +185,9 @@ class ModelHolders:
             able &= workers
         return Holding(workers, failed, able, set(self.candidates(record, deployer)))
 
+    def _has_ports(self, version: ModelRecord | Deploy) -> bool:
+        return bool(version.access.ports or self._cluster.machine.configs.of(version.model).network)
+
     def _fit(self, record: ModelRecord) -> set[NodeId]:
         return {node.node for node in self._nodes_for(record, deployer_of(record))}
 
@@ -193,7 +196,7 @@ class ModelHolders:
         tried, so that the deployer sees their reasons."""
         roster = self._cluster.machine.roster
         fit = fitting.nodes_for(roster, version.needs, version.files)
-        if not version.access.ports:
+        if not self._has_ports(version):
             return fit
         accepted = ("all", "admins") if is_trusted(roster, deployer) else ("all",)
         return [node for node in fit if self._network_for.get(node.node, "all") in accepted] or fit

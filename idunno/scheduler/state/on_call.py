@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import has_one_process
+from idunno.coordinator.state_machine.schema.records import counts_of, has_one_process
 
 
 class ModelsOnCall:
@@ -17,7 +17,7 @@ class ModelsOnCall:
         registry, name = self._machine.registry, str(model)
         record = registry.find(name)
         return record is not None and bool(
-            record.workers_min
+            counts_of(record).minimum
             or has_one_process(record)
             or registry.rollout(name)
             or self._machine.applications.is_called(name)

@@ -38,6 +38,7 @@ from idunno.sdfs.core.environment_names import (
     is_wheel,
     requirements_file,
 )
+from idunno.worker.core.process_spec import Network
 from idunno.worker.environments.granted_network import GrantedNetwork
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.lasting_lists import LastingLists
@@ -46,7 +47,6 @@ from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel, can_install
 from idunno.worker.hosting.model_code import ModelCode
-from idunno.worker.hosting.runner import Network
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.stored_files import STORE_S, on_disk
 
@@ -145,8 +145,8 @@ class Environments(ModelCode):
         file = settings_file(assignment, files, is_admin=is_trusted(self._machine.roster, assignment.owner))
         return await asyncio.to_thread(network_for, upstream.decode(await self._content(file)), self._variables)
 
-    def granted_network(self, assignment: Assignment) -> AbstractContextManager[Network]:
-        return self._granted.opened(assignment, is_admin=is_trusted(self._machine.roster, assignment.owner))
+    def granted_network(self, assignment: Assignment, ports: tuple[int, ...]) -> AbstractContextManager[Network]:
+        return self._granted.opened(assignment, ports, is_admin=is_trusted(self._machine.roster, assignment.owner))
 
     @asynccontextmanager
     async def held(

@@ -1,4 +1,4 @@
-# Gives a version's processes the TCP ports with which it was deployed (decision 18).
+# Gives a version's processes its TCP ports and those of its name (decision 18).
 #
 # Rule 1: each port stays claimed for as long as the version may have a process here.
 # Rule 2: a node that cannot limit ports opens its whole network, and only to the code of admins.
@@ -17,9 +17,9 @@ from idunno.models.kinds import kind
 from idunno.sandbox.host.name_relay import DNS_PORT
 from idunno.sandbox.host.port_claims import GRANTED, PortClaimed, claimed
 from idunno.scheduler.core.common.messages import Assignment, NetworkFor
+from idunno.worker.core.process_spec import Network
 from idunno.worker.environments.pip_settings import NAME_SERVICE
 from idunno.worker.hosting.model_code import Unresolvable
-from idunno.worker.hosting.runner import Network
 
 RESOLVER_VARIABLES: Final = {"RES_OPTIONS": "use-vc", "GRPC_DNS_RESOLVER": "native"}
 """glibc then resolves names over TCP, which the node relays, and gRPC leaves that to glibc."""
@@ -46,9 +46,9 @@ class GrantedNetwork:
             )
 
     @contextmanager
-    def opened(self, assignment: Assignment, *, is_admin: bool) -> Iterator[Network]:
+    def opened(self, assignment: Assignment, ports: tuple[int, ...], *, is_admin: bool) -> Iterator[Network]:
         """`is_admin`: the version's deployer is one. Raises ModelFailed."""
-        of_kind, ports = kind(assignment.runtime), assignment.access.ports
+        of_kind = kind(assignment.runtime)
         if of_kind.listens or not of_kind.runs_code or assignment.needs.gpu:
             what = "on a GPU" if assignment.needs.gpu else f"of kind {of_kind.name}"
             raise Unresolvable(f"a model {what} cannot have a network: deploy it without ports")

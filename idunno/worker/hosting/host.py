@@ -34,6 +34,7 @@ from idunno.scheduler.state.printed_lines import without_lines
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
+from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.core.recent_cost import RecentCost
 from idunno.worker.hosting.example_check import ExampleCheck
 from idunno.worker.hosting.host_tasks import HostTasks
@@ -42,7 +43,7 @@ from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
-from idunno.worker.hosting.restarts import Restarts, SecretSource
+from idunno.worker.hosting.restarts import Restarts, SettingsSource
 from idunno.worker.hosting.runner import CodeFailed, Runner
 from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, next_state, wait_reason
 from idunno.worker.hosting.warm_runners import WarmRunners
@@ -79,7 +80,7 @@ class ModelHost:
         store: FileClient,
         code: ModelCode,
         prepare_replay: PrepareReplay | None = None,
-        secrets: SecretSource | None = None,
+        settings: SettingsSource | None = None,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = RecentCost()
@@ -92,8 +93,7 @@ class ModelHost:
         self._files = ModelFiles(cache)
         self.processes = ModelProcesses(assignment, runners, cores, self._on_process_exit)
         self._queue = ProcessQueue(self.key, self.processes, loads, lambda: self.state == "ready", self._load_extra)
-        source = secrets if secrets is not None and assignment.access.secret_names else SecretSource()
-        self.restarts = Restarts(self.key, source, self._replace)
+        self.restarts = Restarts(assignment, settings or SettingsSource(), self._replace)
         self._has_spares = runners.is_on
         self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
         self._store, self._loader = store, loads
@@ -334,7 +334,7 @@ class ModelHost:
         except IdunnoError as error:
             self.error = without_lines(str(error))  # every user can read it
             self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
-            is_closed = not (self.assignment.access.ports or self.assignment.is_upstream or self.assignment.needs.gpu)
+            is_closed = not (self.restarts.settings.ports or self.assignment.is_upstream or self.assignment.needs.gpu)
             if isinstance(error, CodeFailed) and is_closed:
                 self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"
             log.warning("model not set up", extra={"model": model, "error": self.error})
@@ -353,13 +353,14 @@ class ModelHost:
             raise Unresolvable(refusal)
         await self.restarts.prepare()
         network = await self._code.network(self.assignment, files)
-        if self.assignment.access.ports:
-            network = self._exit_stack.enter_context(self._code.granted_network(self.assignment))
+        if ports := self.restarts.settings.ports:  # a node that refuses them says so before any load
+            self._exit_stack.enter_context(self._code.granted_network(self.assignment, ports))
         environment = await self._exit_stack.enter_async_context(
             self._code.environment(self.assignment, files, self._load_allowed)
         )
         self._shares_cores = of_kind.one_process or on_gpu
-        self.processes.set_up(of_kind, environment, network)
+        spec = ProcessSpec(environment, network, of_kind.listens, settings=self.restarts.settings)
+        self.processes.set_up(of_kind, spec, self._code)
         content = f"{of_kind.name} {digest(files)}"
         if environment:  # the wheels are installed in it already
             files = [file for file in files if not is_wheel(file.path)]

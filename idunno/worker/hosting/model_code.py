@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, null
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.scheduler.core.common.messages import Assignment, NetworkFor
-from idunno.worker.hosting.runner import Network
+from idunno.worker.core.process_spec import Network
 
 
 class Unresolvable(ModelFailed):
@@ -35,7 +35,7 @@ class ModelCode:
         """None: the model's processes have none. Raises IdunnoError, as `environment` does."""
         return None
 
-    def granted_network(self, assignment: Assignment) -> AbstractContextManager[Network | None]:
+    def granted_network(self, assignment: Assignment, ports: tuple[int, ...]) -> AbstractContextManager[Network | None]:
         """As `network`, for a version with ports. Its processes must end before the context."""
         return nullcontext()
 

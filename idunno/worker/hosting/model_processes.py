@@ -5,7 +5,9 @@
 #         served the version, a failed load is repeated in the read-only folder, which has none.
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import dataclasses
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
@@ -22,7 +24,9 @@ from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import PLAIN, Spare
-from idunno.worker.hosting.runner import ModelDied, Network, ProcessRole, Runner
+from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, ProcessSettings, ProcessSpec
+from idunno.worker.hosting.model_code import ModelCode
+from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.hosting.working_folder import COPIED_BYTES_MAX
 from idunno.worker.storage.signatures import StoredSignature
@@ -48,18 +52,18 @@ class ModelProcesses:
         self._main: Runner | None = None  # the process that may use all cores
         self._limit = 0  # as in Signature.processes
         self._cores_used, self._cores_at_ms = 0.0, 0  # by the main process
-        self._environment, self._listens = "", False
-        self._network: Network | None = None
+        self._spec, self._code = PLAIN_PROCESS, ModelCode()
         self._is_writable = self._may_fall_back = False
 
-    def set_up(self, of_kind: Kind, environment: str, network: Network | None) -> None:
-        self._environment, self._network, self._listens = environment, network, of_kind.listens
+    def set_up(self, of_kind: Kind, spec: ProcessSpec, code: ModelCode) -> None:
+        """Each load gives `spec` its GPU and the current settings, with their ports from `code`."""
+        self._spec, self._code = spec, code
         on_gpu = self._assignment.needs.gpu
         if of_kind.one_process or on_gpu:
             self._cores = self._cores.for_one_process()
-        if of_kind.libraries and network is None and not of_kind.listens and not on_gpu:
+        if of_kind.libraries and spec.fits_spare and not spec.settings.ports and not on_gpu:
             threads = self._cores.threads_of_next(0.0, is_first=True)
-            self.spare = Spare(of_kind.name, environment, threads) if of_kind.runs_code else PLAIN
+            self.spare = Spare(of_kind.name, spec.environment, threads) if of_kind.runs_code else PLAIN
 
     def choose_layout(self, of_kind: Kind, files: Sequence[ModelFile]) -> None:
         """A model without sources has no use for a writable folder, and loads faster without."""
@@ -108,7 +112,7 @@ class ModelProcesses:
         signature: Signature | None,
         stored: StoredSignature,
         gpu: Gpu | None,
-        secrets: Mapping[str, str] | None = None,
+        settings: ProcessSettings = NO_SETTINGS,
         *,
         is_private: bool,
         replaces: Runner | None = None,
@@ -118,18 +122,21 @@ class ModelProcesses:
         self.count += 1
         runner: Runner | None = None
         is_heir = replaces is not None and replaces is self._main
-        assignment = self._assignment
+        assignment, claims = self._assignment, ExitStack()
+        spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings)
 
         async def load_into(runner: Runner, *, check_batching: bool, is_writable: bool = self._is_writable) -> Loaded:
             threads = self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main)
             request = Load(folder, assignment.runtime, threads, signature, check_batching)
-            request = replace(request, has_effects=bool(assignment.access.ports), secrets=dict(secrets or {}))
-            role = ProcessRole(assignment.model, assignment.version, is_private, is_writable)
+            role = ProcessRole(assignment.model, assignment.version, is_private, is_writable, settings)
             runner.on_exit = partial(self._on_exit, runner)
-            return await runner.load(request, role, timeout_s=LOAD_S)
+            return await runner.load(_with_settings(request, settings), role, timeout_s=LOAD_S)
 
         try:
-            runner = await self._take(gpu)
+            if settings.ports:
+                network = claims.enter_context(self._code.granted_network(assignment, settings.ports))
+                spec = dataclasses.replace(spec, network=network)
+            runner = await self._take(spec)
             try:
                 loaded = await load_into(runner, check_batching=True)
             except ModelDied:
@@ -137,13 +144,13 @@ class ModelProcesses:
                     raise
                 # Synthetic rows may have killed the process; real ones might not.
                 await runner.close()
-                runner = await self._take(gpu)
+                runner = await self._take(spec)
                 loaded = await load_into(runner, check_batching=False)
             except ModelFailed as error:
                 if not self._may_fall_back or not runner.alive:
                     raise
                 await runner.close()
-                runner = await self._take(gpu)
+                runner = await self._take(spec)
                 try:
                     loaded = await load_into(runner, check_batching=True, is_writable=False)
                 except ModelFailed:
@@ -151,9 +158,11 @@ class ModelProcesses:
                 self._is_writable = False
         except BaseException:
             self.count -= 1
-            if runner is not None:
-                await runner.close()
+            with claims:
+                if runner is not None:
+                    await runner.close()
             raise
+        self._release_at_exit(runner, claims)
         if is_heir:
             self._main = runner
         self.load_ms = loaded.took_ms
@@ -169,12 +178,28 @@ class ModelProcesses:
             await runner.settle(signature, timeout_s=LOAD_S)
             self.signatures[runner] = signature
 
-    async def _take(self, gpu: Gpu | None) -> Runner:
-        if gpu is not None:
-            return await self._runners.start_on(gpu, self._environment)
-        is_first = self.count == 1
-        spare = self.spare if is_first else None  # further processes have fewer threads
-        runner = await self._runners.take(self._environment, self._network, listens=self._listens, spare=spare)
+    async def _take(self, spec: ProcessSpec) -> Runner:
+        is_first = self.count == 1 and spec.gpu is None
+        runner = await self._runners.take(spec, self.spare if is_first else None)  # further ones have fewer threads
         if is_first:
             self._main = runner
         return runner
+
+    def _release_at_exit(self, runner: Runner, claims: ExitStack) -> None:
+        def on_exit(had_requests: bool) -> None:
+            claims.close()
+            self._on_exit(runner, had_requests)
+
+        runner.on_exit = on_exit
+        if not runner.alive:
+            claims.close()
+
+
+def _with_settings(request: Load, settings: ProcessSettings) -> Load:
+    return replace(
+        request,
+        has_effects=bool(settings.ports),
+        secrets=dict(settings.secrets),
+        name_secrets=dict(settings.name_secrets),
+        variables=dict(settings.variables),
+    )

@@ -75,10 +75,11 @@ from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
+from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.cpu_use import CpuUse
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import CodeFailed, ModelDied, Network, ProcessRole, Runner
+from idunno.worker.hosting.runner import CodeFailed, ModelDied, ProcessRole, Runner
 from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
@@ -129,16 +130,15 @@ class ChildFactory:
         self._sandboxes, self._channels = sandboxes, channels
         self._slot = nullcontext if slots is None else slots.slot
 
-    async def __call__(
-        self, environment: str = "", network: Network | None = None, *, listens: bool = False, gpu: Gpu | None = None
-    ) -> Runner:
+    async def __call__(self, spec: ProcessSpec = PLAIN_PROCESS) -> Runner:
         try:
             async with self._slot():
-                return await self._start(environment, network, listens, gpu)
+                return await self._start(spec)
         except OSError as error:
             raise ModelFailed(f"cannot start a model process: {reason(error)}") from error
 
-    async def _start(self, environment: str, network: Network | None, listens: bool, gpu: Gpu | None) -> Runner:
+    async def _start(self, spec: ProcessSpec) -> Runner:
+        network = spec.network
         channel: ProcessChannel | None = None
         try:
             channel = None if self._channels is None else ProcessChannel()
@@ -147,9 +147,9 @@ class ChildFactory:
                 "idunno.runner.main",
                 list(map(str, inherited)),
                 inherited=inherited,
-                environment=environment,
-                listens=listens,
-                gpu=gpu,
+                environment=spec.environment,
+                listens=spec.listens,
+                gpu=spec.gpu,
                 network=network is not None,
                 ports=network.ports if network else (),
                 read=network.read if network else (),
@@ -162,7 +162,7 @@ class ChildFactory:
             raise
         if channel is not None:
             channel.inherited()
-        runner = ChildRunner(sandbox, channel, self._channels, gpu)
+        runner = ChildRunner(sandbox, channel, self._channels, spec.gpu)
         try:
             await runner.started()
         except BaseException:
@@ -249,14 +249,18 @@ class ChildRunner:
             folder = await self._files.share_model(folder, runs_code=runs_code, is_writable=role.is_writable)
         self._begin_log(role.version, folder)
         self._sandbox.slows_prints = runtime == WEB
-        if request.secrets:
-            self._stderr.mask = await asyncio.to_thread(Mask, request.secrets.values())
+        self._sandbox.memory_limit = role.settings.memory_bytes
+        if request.secret_values:
+            self._stderr.mask = await asyncio.to_thread(Mask, request.secret_values)
         own = OwnFolder(role.model, role.version, self._sandbox.own, self._stderr.mask)
         if self.alive and kind(runtime).runs_code:
             self._channels.folders.add(own, self._sandbox, self._channels.log_of(role.model, role.version, self.pid))
         loaded = await self._call(replace(request, folder=folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")
+        if self._sandbox.kill_if_too_large():  # a quick load ends before the next check
+            await self._reap()
+            raise self._death_error()
         self._is_web = runtime == WEB
         self._cpu_use, self._call_s = CpuUse(self.pid, counts_waits=not self._is_web), call_timeout_s(loaded.signature)
         if role.is_private:

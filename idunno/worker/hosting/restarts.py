@@ -1,21 +1,24 @@
-# Gives a version's processes their secrets, and replaces them in turn when those have changed
+# Gives a version's processes their settings, and replaces them in turn when those have changed
 # or a user asks for it.
 #
 # Rule 1: A process ends only after its replacement has loaded, unless there is no memory for both.
 # Rule 2: If the model does not load with new values, its processes stay, and further ones get the
 #         last values that worked. The new ones are tried again with backoff: a database may learn
 #         of a password after the cluster does.
+# Rule 3: That must not keep a port open whose grant has ended: such a process ends all the same.
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from idunno.base import tasks
 from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.model_memory import Key
+from idunno.worker.core.process_spec import NO_SETTINGS, ProcessSettings
 from idunno.worker.hosting.runner import Runner
 
 log = logging.getLogger("idunno.worker")
@@ -25,30 +28,39 @@ RETRY_MAX_S: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Secrets:
-    revision: object = None
-    values: Mapping[str, str] = field(default_factory=dict, repr=False)
+class Revision:
+    """The settings of a version's processes at one time."""
+
+    id: object = None  # as from SettingsSource.revision
+    settings: ProcessSettings = NO_SETTINGS
 
 
-class SecretSource:
-    """The default: no version has secrets."""
+class SettingsSource:
+    """Where processes get their settings. The default: no secrets, and no name has settings."""
 
     def revision(self, key: Key) -> object:
         """Changes when the version's processes must restart. None: they need not."""
         return None
 
-    async def read(self, key: Key) -> Secrets:
+    async def read(self, assignment: Assignment) -> Revision:
         """Raises ModelFailed if a key is missing, and PermissionDenied if a right is."""
-        return Secrets()
+        return Revision(None, ProcessSettings(ports=assignment.access.ports))
+
+    def allows(self, key: Key, settings: ProcessSettings) -> bool:
+        """Whether a process may still have these earlier settings."""
+        return True
 
 
 class Restarts:
     """`replace` puts a new process in the place of one."""
 
-    def __init__(self, key: Key, source: SecretSource, replace: Callable[[Runner], Awaitable[None]]) -> None:
-        self._key, self._source, self._replace = key, source, replace
-        self._working = Secrets()
-        self._revisions: dict[Runner, object] = {}
+    def __init__(
+        self, assignment: Assignment, source: SettingsSource, replace: Callable[[Runner], Awaitable[None]]
+    ) -> None:
+        self._assignment, self._source, self._replace = assignment, source, replace
+        self._key = assignment.model, assignment.version
+        self._working = Revision(None, ProcessSettings(ports=assignment.access.ports))
+        self._revisions: dict[Runner, Revision] = {}
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
         self._changed, self._turn = asyncio.Event(), asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
@@ -68,23 +80,29 @@ class Restarts:
     def is_pending(self) -> bool:
         return self.is_replacing or self._outdated() is not None
 
-    async def prepare(self) -> None:
-        """Read the secrets at the set-up, which may load nothing. Raises as SecretSource does."""
-        self._working = await self._source.read(self._key)
+    @property
+    def settings(self) -> ProcessSettings:
+        """The last ones that worked, or else those at the set-up."""
+        return self._working.settings
 
-    async def load(self, load: Callable[[Mapping[str, str]], Awaitable[Runner]], *, may_fall_back: bool) -> Runner:
-        """A process that `load` has started with the secrets."""
+    async def prepare(self) -> None:
+        """Read the settings at the set-up, which may load nothing. Raises as their source does."""
+        self._working = await self._source.read(self._assignment)
+
+    async def load(self, load: Callable[[ProcessSettings], Awaitable[Runner]], *, may_fall_back: bool) -> Runner:
+        """A process that `load` has started with the settings."""
         revision = self._source.revision(self._key)
         try:
-            secrets = await self._source.read(self._key)
-            runner = await load(secrets.values)
-            self._working, self._failure = secrets, (None, "")
+            used = await self._source.read(self._assignment)
+            runner = await load(used.settings)
+            self._working, self._failure = used, (None, "")
         except ModelFailed as error:
-            if not may_fall_back or revision in (None, self._working.revision):
+            has_earlier = revision not in (None, self._working.id) and self._source.allows(self._key, self.settings)
+            if not (may_fall_back and has_earlier):
                 raise
-            secrets, self._failure = self._working, (revision, str(error))
-            runner = await load(secrets.values)
-        self._revisions[runner] = secrets.revision
+            used, self._failure = self._working, (revision, str(error))
+            runner = await load(used.settings)
+        self._revisions[runner] = used
         self.check()
         return runner
 
@@ -94,6 +112,8 @@ class Restarts:
     def check(self) -> None:
         """Call this when the revision may have changed."""
         if not self.error:
+            self._failure = None, ""  # or the same values would count as failed when they are set again
+        if not self.error or self._forbidden():
             self._changed.set()
         if not self._is_closed and (self._task is None or self._task.done()) and self._outdated() is not None:
             self._task = tasks.begin(self._replace_all(), f"restart model {self._key[0]}")
@@ -113,7 +133,11 @@ class Restarts:
 
     def _outdated(self) -> Runner | None:
         revision = self._source.revision(self._key)
-        return next((one for one, its in self._revisions.items() if one.alive and revision not in (None, its)), None)
+        return next((one for one, its in self._revisions.items() if one.alive and revision not in (None, its.id)), None)
+
+    def _forbidden(self) -> list[Runner]:
+        living = ((one, its.settings) for one, its in self._revisions.items() if one.alive)
+        return [one for one, settings in living if not self._source.allows(self._key, settings)]
 
     async def _replace_all(self) -> None:
         pause_s = RETRY_FIRST_S
@@ -125,7 +149,9 @@ class Restarts:
             except IdunnoError as error:
                 self._failure = revision, str(error)
             if self.error:
-                log.warning("model not restarted with new secrets", extra={"model": self._key[0]})
+                log.warning("model not restarted with new settings", extra={"model": self._key[0]})
                 self._changed.clear()
+                for runner in self._forbidden():
+                    await runner.close()
                 has_changed = await tasks.is_set_within(self._changed, pause_s)
                 pause_s = RETRY_FIRST_S if has_changed else min(2 * pause_s, RETRY_MAX_S)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Protocol
 
 from idunno.base.errors import ModelFailed
@@ -31,8 +31,8 @@ from idunno.ipc.control import (
     TaskResult,
     UniteKept,
 )
-from idunno.models.hosted.devices import Gpu
 from idunno.models.signature import Signature
+from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, ProcessSettings, ProcessSpec
 
 
 class ModelDied(ModelFailed):
@@ -59,6 +59,7 @@ class ProcessRole:
     version: int = 0
     is_private: bool = False  # it gets no online requests
     is_writable: bool = False  # it runs in a copy of the model's folder
+    settings: ProcessSettings = NO_SETTINGS
 
 
 class Runner(Protocol):
@@ -134,20 +135,8 @@ class Runner(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Network:
-    """A process's access to the network, with the variables and files that it needs for it."""
-
-    variables: Mapping[str, str] = field(repr=False)  # one is a key
-    read: Sequence[str]
-    ports: tuple[int, ...] = ()  # only these, over TCP; empty: all
-
-
 class RunnerFactory(Protocol):
-    async def __call__(
-        self, environment: str = "", network: Network | None = None, *, listens: bool = False, gpu: Gpu | None = None
-    ) -> Runner:
-        """A started process with its runtimes imported and no model. `environment`: the folder with
-        its packages; "": it has the node's. `listens`: as in Kind. `gpu`: its model runs there.
-        Raises ModelFailed when it does not start."""
+    async def __call__(self, spec: ProcessSpec = PLAIN_PROCESS) -> Runner:
+        """A started process with its runtimes imported and no model. Raises ModelFailed when it
+        does not start."""
         ...

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.tasks import end, is_set_within
-from idunno.models.hosted.devices import Gpu
 from idunno.worker.core.idle_models import PLAIN, Spare
-from idunno.worker.hosting.runner import Network, Runner, RunnerFactory
+from idunno.worker.core.process_spec import ProcessSpec
+from idunno.worker.hosting.runner import Runner, RunnerFactory
 
 log = logging.getLogger("idunno.worker")
 
@@ -44,19 +44,14 @@ class WarmRunners:
             self._warm(spare)
         await self._end({*self._waiting} - {PLAIN, *needed})
 
-    async def take(
-        self,
-        environment: str = "",
-        network: Network | None = None,
-        *,
-        listens: bool = False,
-        spare: Spare | None = None,
-    ) -> Runner:
+    async def take(self, spec: ProcessSpec, spare: Spare | None = None) -> Runner:
         """A process without a model; the caller closes it. `spare`: the best one for the model.
         Raises ModelFailed when none can be started."""
+        if not spec.fits_spare:
+            return await self._spawn(spec)
         if spare is None or spare not in self._waiting:
-            if environment or network or listens:  # the plain one has the node's numpy, and is sandboxed
-                return await self._spawn(environment, network, listens=listens)
+            if spec.environment:  # the plain one has the node's numpy
+                return await self._spawn(spec)
             spare = PLAIN
         try:
             if (waiting := self._waiting.pop(spare, None)) is not None:
@@ -69,10 +64,6 @@ class WarmRunners:
         finally:
             if spare == PLAIN or spare in self._needed:
                 self._warm(spare, NEEDED_DELAY_S if spare in self._needed else REPLACE_DELAY_S)
-
-    async def start_on(self, gpu: Gpu, environment: str) -> Runner:
-        """As `take`, but never a spare: a sandbox cannot be widened later."""
-        return await self._spawn(environment, gpu=gpu)
 
     async def close(self) -> None:
         self.is_on = False
@@ -109,7 +100,7 @@ class WarmRunners:
 
     async def _start(self, environment: str) -> Runner:
         try:
-            return await (self._spawn(environment) if environment else self._spawn())
+            return await (self._spawn(ProcessSpec(environment)) if environment else self._spawn())
         except ModelFailed as error:
             log.error("model process did not start", extra={"error": str(error)})
             raise

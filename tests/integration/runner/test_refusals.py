@@ -18,9 +18,10 @@ from idunno.models import objects
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.core.process_spec import Network, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.process import ChildFactory
-from idunno.worker.hosting.runner import Network, ProcessRole
+from idunno.worker.hosting.runner import ProcessRole
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_any_port()), reason=confine.why_any_port())]
 
@@ -60,7 +61,7 @@ async def loaded(folder, code, in_request="", *, network=None, environment="", *
     channels, process = ProcessChannels(), SimpleNamespace(log=[], refusals=[], changed=[])
     channels.log_of = lambda *_: process.log.extend
     channels.folders.on_discard = lambda _, found: vars(process).update(found._asdict())
-    runner = await ChildFactory(Sandboxes(str(folder / "node")), channels)(environment, network)
+    runner = await ChildFactory(Sandboxes(str(folder / "node")), channels)(ProcessSpec(environment, network))
     try:
         request = Load(str(folder / "m"), "python", 1, prove=False, **load)
         process.signature = (await runner.load(request, ProcessRole("m", 1, is_writable=True), timeout_s=120)).signature

@@ -39,7 +39,7 @@ for one in waiting:
 
 async def check(folder, port, allowed, refused):
     assignment = Assignment("m", 1, "python", [], access=Access(ports=(port,)))
-    with GrantedNetwork("granted", "", {}).opened(assignment, is_admin=False) as network:
+    with GrantedNetwork("granted", "", {}).opened(assignment, assignment.access.ports, is_admin=False) as network:
         outcomes = await tried(
             folder, allowed + refused, network=True, ports=network.ports, read=network.read, variables=network.variables
         )

@@ -45,7 +45,7 @@ def test_a_wrong_grant_is_refused(name, ports, actor, error):
 
 def opened(port=5432, setting="granted", unlimited="", kind="python", *, is_admin=True):
     assignment = Assignment("m", 1, kind, [], access=Access(ports=(port,)))
-    return GrantedNetwork(setting, unlimited, {}).opened(assignment, is_admin=is_admin)
+    return GrantedNetwork(setting, unlimited, {}).opened(assignment, assignment.access.ports, is_admin=is_admin)
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema import (
+    configs,
     dataset_commands,
     key_commands,
     retention_commands,
@@ -154,6 +155,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     access: Access = NO_ACCESS  # as in ModelRecord
     sealed_env: bytes = b""  # the values of `access.env_file`, as in SecretRecord
     replication: str = ""  # as in ModelRecord; only from state machine version 9 on
+    is_indirect: bool = False  # as in ModelRecord; from state machine version 9 on
 
 
 class Promote(Record, frozen=True, tag="promote"):
@@ -440,6 +442,7 @@ Command: TypeAlias = (
     | secret_commands.RemoveSecret
     | secret_commands.SetTarget
     | secret_commands.SetOutbox
+    | configs.SetConfig
 )
 
 
@@ -475,6 +478,7 @@ SINCE: Final[dict[type[Any], int]] = {
     secret_commands.SetTarget: 8,
     secret_commands.SetOutbox: 8,
     GrantPorts: 8,
+    configs.SetConfig: 9,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is
@@ -507,6 +511,7 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     retention_commands.RetainJob: "RetainJob",
     secret_commands.SetSecret: "SetSecret",
     secret_commands.RemoveSecret: "RemoveSecret",
+    configs.SetConfig: "SetConfig",
 }
 """The prefix of the key by which the state machine finds a repeated request (recent_requests.py).
 Keys are part of the replicated state: a class may be renamed, but its text here must never

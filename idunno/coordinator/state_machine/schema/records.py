@@ -206,6 +206,23 @@ class WorkerRecord(Record, frozen=True):
 
 NEVER_SERVED: Final = -1
 
+KEPT: Final = "kept"
+"""The custody of a version whose deployer was revoked: it runs on, but no user has its secrets."""
+MOVED: Final = "moved"
+"""The custody of a version that an admin has transferred: its secrets are its owner's now."""
+
+
+class Configured(Record, frozen=True):
+    """What a version records of its name's settings, so that placement reads only versions."""
+
+    has_settings: bool = False
+    ports: tuple[int, ...] = ()
+    counts: WorkerCounts = WorkerCounts()
+    overruled_by: str = ""  # who has since changed the variables, and has no right to the version's secrets
+
+
+NOT_CONFIGURED: Final = Configured()
+
 
 class ModelRecord(Record, frozen=True):
     """One version of a model."""
@@ -251,14 +268,30 @@ class ModelRecord(Record, frozen=True):
     denied: str = ""  # why it may not have its `access` now (trust.py)
     is_writable: bool = False  # its code runs in a writable folder, as all do from state machine version 8 on
     replication: str = ""  # see models/hosted/replication.py; from state machine version 9 on
+    # These three are written from state machine version 9 on.
+    configured: Configured = NOT_CONFIGURED
+    custody: str = ""  # KEPT or MOVED: it has copies of its secrets, and its ports need its owner's grant
+    is_indirect: bool = False  # it was deployed in a way that gets no secrets or ports
+
+
+def ports_of(record: ModelRecord) -> tuple[int, ...]:
+    """The version's own ports, and those of its name."""
+    if not record.configured.ports:
+        return record.access.ports
+    return tuple(sorted({*record.access.ports, *record.configured.ports}))
+
+
+def counts_of(record: ModelRecord) -> WorkerCounts:
+    """The version's own worker counts, or else those of its name."""
+    own = WorkerCounts(record.workers_wanted, record.workers_min, record.workers_max)
+    return own if any(own) else record.configured.counts
 
 
 def has_one_process(record: ModelRecord) -> bool:
     """Whether the version has one process in the whole cluster, which may hold state."""
     if not record.replication:
         return False
-    counts = WorkerCounts(record.workers_wanted, record.workers_min, record.workers_max)
-    return is_one_process(record.replication, counts)
+    return is_one_process(record.replication, counts_of(record))
 
 
 def awaits_example(record: ModelRecord) -> bool:

@@ -254,6 +254,7 @@ class Registry:
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
                 is_writable=machine_version >= 8,
                 replication=command.replication,
+                is_indirect=command.is_indirect,
                 deployer="" if deployer == owner else deployer,
             ),
             name_of,
@@ -430,6 +431,10 @@ class Registry:
 
     def set_reference(self, command: SetReference) -> Done:
         return self._change(command)
+
+    def update(self, record: ModelRecord) -> None:
+        """Store a kept version with changes that leave its state as it is."""
+        self._models[record.model].put(record)
 
     def set_owner(self, record: ModelRecord, owner: str) -> None:
         deployer = "" if deployer_of(record) == owner else deployer_of(record)

@@ -12,6 +12,7 @@ from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     ModelRecord,
     Record,
+    ports_of,
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.deploy_history import History, with_rejection
@@ -152,7 +153,7 @@ def with_derived_state(record: ModelRecord, name_of: NameOf, lost: str = "") -> 
         return msgspec.structs.replace(record, state="deployed", reason="", failures=())
     failed = len(record.failures)
     # The nodes that lack its key, or refuse its ports, fail first.
-    may_succeed = bool(pending) and (record.is_upstream or bool(record.access.ports))
+    may_succeed = bool(pending) and (record.is_upstream or bool(ports_of(record)))
     if not ready and not may_succeed and failed >= (1 if record.failure_is_final else FAILURES_ALLOWED):
         reason = f"{failed} workers could not set it up: {'; '.join(record.failures)}"
         return msgspec.structs.replace(record, state="failed", reason=reason)

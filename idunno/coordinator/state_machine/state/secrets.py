@@ -1,4 +1,4 @@
-"""The encrypted secrets of users, and the .env files of versions (decision 80)."""
+"""The encrypted secrets of users, names and versions (decisions 80 and 85)."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from idunno.coordinator.state_machine.schema.records import ModelRecord, Record, deployer_of
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+from idunno.models.hosted.config import ModelConfig
 
 CLUSTER = "(cluster)@local"  # owns the notification targets; like any local admin, it is never revoked
 
@@ -17,6 +18,7 @@ class SecretRecord(Record, frozen=True):
     at_ms: int
     outbox: bytes = b""  # of a notification target (decision 84)
     serial: int = 0  # counts the changes of the outbox
+    sealed_for: str = ""  # of a copy: the user for whom it was encrypted; from state machine version 9 on
 
     @property
     def is_env_file(self) -> bool:
@@ -25,6 +27,16 @@ class SecretRecord(Record, frozen=True):
 
 def env_file_name(model: str, version: int) -> str:
     return f"{model}@{version}"
+
+
+def name_holder(model: str) -> str:
+    """The owner of the secrets in a name's settings. Like CLUSTER, it is no user."""
+    return f"(model {model})@local"
+
+
+def holder_of(version: ModelRecord) -> str:
+    """The owner of the secrets with which the version was deployed."""
+    return name_holder(f"{version.model} version {version.version}") if version.custody else deployer_of(version)
 
 
 class SecretTable:
@@ -44,9 +56,24 @@ class SecretTable:
         return self._records.get((owner, name))
 
     def of_version(self, version: ModelRecord) -> list[SecretRecord]:
-        """Those that the version names, as far as they exist."""
-        names = env_file_name(version.model, version.version), *version.access.secrets
-        return [record for name in names if (record := self.find(deployer_of(version), name))]
+        """Those that the version names, as far as they exist. Later ones override earlier ones."""
+        single = version.access.secret_names if version.custody else version.access.secrets
+        names = env_file_name(version.model, version.version), *single
+        return [record for name in names if (record := self.find(holder_of(version), name))]
+
+    def of_name(self, model: str, config: ModelConfig) -> list[SecretRecord]:
+        """Those in a name's settings, as far as they exist."""
+        return [record for name in config.secrets if (record := self.find(name_holder(model), name))]
+
+    def forget_version(self, version: ModelRecord) -> None:
+        """Remove those that only this version has."""
+        for record in self.of_version(version):
+            if version.custody or record.is_env_file:
+                self.remove(record.owner, record.name)
+
+    def forget_name(self, model: str, config: ModelConfig) -> None:
+        for name in config.secrets:
+            self.remove(name_holder(model), name)
 
     def put(self, record: SecretRecord) -> None:
         self._records[record.owner, record.name] = record

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Exhausted
 from idunno.coordinator.state_machine.schema.records import Record
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
-from idunno.coordinator.state_machine.schema.team_commands import USER
+from idunno.coordinator.state_machine.schema.team_commands import MODEL, USER
 from idunno.wire.calls import Actor, Role
 
 USERS_MAX: Final = 100
@@ -22,6 +22,10 @@ class ShareRecord(Record, frozen=True):
     name: str
     users: tuple[str, ...] = ()  # sorted
     owners: tuple[str, ...] = ()  # from the first owner, by transfers, to the last
+    # Of a model, from state machine version 9 on: the users whose public addresses serve it while
+    # the last of them owns it, and from which version on.
+    addresses: tuple[str, ...] = ()
+    accepted_version: int = 0
 
 
 class Shares:
@@ -66,6 +70,10 @@ class Shares:
         self._put(replace(self.of(kind, name), owners=(first, *between, to)))
         for user in (owner, to):
             self.share(kind, name, user, remove=True)
+
+    def set_addresses(self, model: str, users: Sequence[str], accepted_version: int = 0) -> None:
+        former = [user for user in users if user != users[-1]][:USERS_MAX]
+        self._put(replace(self.of(MODEL, model), addresses=(*former, *users[-1:]), accepted_version=accepted_version))
 
     def forget(self, kind: str, name: str) -> None:
         self._records.pop((kind, name), None)

@@ -18,6 +18,7 @@ from idunno.ipc.control import Load
 from idunno.models.hosted.devices import Gpu
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role
+from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.hosting.runner import ProcessRole, RunnerFactory
 
 
@@ -74,7 +75,7 @@ async def try_gpu(node: str, gpu: Gpu, spawn: RunnerFactory, versions: dict[str,
     if gpu.problem:
         return findings.failed(node, gpu, Step.DISCOVERY, gpu.problem, versions)
     try:
-        runner = await spawn(gpu=gpu)
+        runner = await spawn(ProcessSpec(gpu=gpu))
     except IdunnoError as error:
         return findings.failed(node, gpu, Step.SANDBOX, str(error), versions)
     try:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, ModelFailed
 from idunno.base.text import some_of
-from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
+from idunno.client.connection.base import DEPLOY_S, Base, Deadline, log, new_request
 from idunno.features.secrets import api
 from idunno.features.secrets.api import SecretInfo
 from idunno.models.hosted.variables import check_name, checked_variables
@@ -30,18 +31,11 @@ class Secrets(Base):
         checked_variables({name: value})
         await self._check_upgraded(api.SINCE, "a secret")
         await self._call(api.SET_SECRET, api.PutSecret(name, value, new_request()))
-        deadline = self._deadline(DEPLOY_S)
-        restarts = await self._call(api.RESTARTS, api.AskRestarts(name))
-        if restarts.pending:
-            (told or log.info)(f"restarting {some_of(restarts.pending)}")
-        while restarts.pending and not restarts.failed:
-            if deadline.remaining_s <= POLL_S:
-                raise DeadlineExceeded(f"{name} is set, and the restart of {some_of(restarts.pending)} continues")
-            await asyncio.sleep(POLL_S)
-            restarts = await self._call(api.RESTARTS, api.AskRestarts(name))
-        if restarts.failed:
+        await _warn_of_copies(self, name, f"--secret {name}", told or log.warning)
+        ask = partial(self._call, api.RESTARTS, api.AskRestarts(name))
+        if failure := await wait_for_restarts(ask, self._deadline(DEPLOY_S), f"{name} is set", told or log.info):
             raise ModelFailed(
-                f"{name} is set, but {restarts.failed[0]}; set a value that works, because a node that restarts "
+                f"{name} is set, but {failure}; set a value that works, because a node that restarts "
                 "has only the new one"
             )
 
@@ -63,4 +57,30 @@ class Secrets(Base):
         >>> await cluster.remove_secret("API_TOKEN")
         """
         await self._check_upgraded(api.SINCE, "a secret")
+        await _warn_of_copies(self, name, f"--unset secret.{name}", log.warning)
         await self._call(api.REMOVE_SECRET, api.DropSecret(check_name(name), new_request(), force))
+
+
+async def wait_for_restarts(
+    ask: Callable[[], Awaitable[api.Restarts]], deadline: Deadline, done: str, told: Callable[[str], None]
+) -> str:
+    """Wait until all processes have new values. Returns why one has not, or "". `done`: the change,
+    for the error. Raises DeadlineExceeded."""
+    restarts = await ask()
+    if restarts.pending:
+        told(f"restarting {some_of(restarts.pending)}")
+    while restarts.pending and not restarts.failed:
+        if deadline.remaining_s <= POLL_S:
+            raise DeadlineExceeded(f"{done}, and the restart of {some_of(restarts.pending)} continues")
+        await asyncio.sleep(POLL_S)
+        restarts = await ask()
+    return restarts.failed[0] if restarts.failed else ""
+
+
+async def _warn_of_copies(client: Base, name: str, option: str, told: Callable[[str], None]) -> None:
+    for secret in (await client._call(api.SECRETS, Empty())).secrets:
+        if secret.name == name and secret.copies:
+            told(
+                f"the copy of {name} in {some_of(secret.copies)} is unchanged: "
+                f"`idunno config {secret.copies[0]} {option}` changes it"
+            )

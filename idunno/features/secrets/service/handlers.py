@@ -9,9 +9,10 @@ from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
 from idunno.base.ids import Index, NodeId, check_label
 from idunno.base.text import one_line, some_of
 from idunno.base.times import iso_time
+from idunno.coordinator.owners import model_owners
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import trust
-from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, RosterChanged, SecretSet
+from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, SecretSet
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
@@ -20,66 +21,57 @@ from idunno.features.secrets.core.sealing import KEY_FILE, seal, unseal
 from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.models.hosted.variables import checked_variables
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import Call, Empty, Q, left_s
+from idunno.wire.calls import Call, Empty, Method, Q, left_s
 from idunno.wire.fan_out import ask_all
-from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.restarts import Secrets, SecretSource
 
 ASK_S: Final = 5.0
-READ_S: Final = 30.0
 LISTED_MAX: Final = 20
 """Restarts in a response."""
 
 
-class SecretService(SecretSource):
+class SecretService:
     """Serves the RPCs on secrets, and unseals them for this node's models."""
 
     def __init__(self, node: NodeContext, keys: KeyRing, host: Callable[[str, int], ModelHost | None]) -> None:
         self._node = node
         self._keys, self._host = keys, host
-        node.applier.subscribe(self._follow, ModelChanged, RosterChanged, SecretSet)
+        node.applier.subscribe(self._follow, RosterChanged, SecretSet)
         node.server.register(api.SET_SECRET, self._set)
         node.server.register(api.REMOVE_SECRET, self._remove)
         node.server.register(api.SECRETS, self._list)
         node.server.register(api.SEAL_ENV, self._seal_env)
         node.server.register(api.RESTARTS, self._restarts)
 
-    # -- for this node's models --------------------------------------------------------------------
-
-    def revision(self, key: Key) -> list[SecretRecord] | None:
-        version = self._node.machine.registry.version(*key)
-        return None if version is None or version.denied else self._node.machine.secrets.of_version(version)
-
-    async def read(self, key: Key) -> Secrets:
-        if self.revision(key) is None:  # the scheduler may be ahead of this node
-            await self._node.cluster.read(READ_S)
-        version, records = self._node.machine.registry.version(*key), self.revision(key)
-        if version is None or records is None:
-            raise PermissionDenied(version.denied if version else "the version was removed: see `idunno models`")
+    async def values_of(self, version: ModelRecord, records: list[SecretRecord]) -> dict[str, str]:
+        """Decrypt secrets of this version. Raises ModelFailed if a key is missing."""
         values: dict[str, str] = {}
         for record in records:
-            if (secret_key := await self._keys.key_of(record.sealed)) is None:
+            if (key := await self._keys.key_of(record.sealed)) is None:
                 names = some_of(version.access.env_file) if record.is_env_file else record.name
-                again = "deploy it again with --env-file" if record.is_env_file else f"run `idunno secret set {names}`"
                 raise ModelFailed(
                     f"its secret {names} cannot be decrypted, because no reachable node has the key ({KEY_FILE}): "
-                    f"start a node that has it, or {again}"
+                    f"start a node that has it, or {_how_to_set(version, record)}"
                 )
-            values |= unseal(secret_key, record.owner, record.name, record.sealed)
-        return Secrets(records, values)
+            values |= unseal(key, record.sealed_for or record.owner, record.name, record.sealed)
+        return values
 
-    async def values_of(self, model: str, version: int) -> Mapping[str, str]:
-        """A version's secrets, to mask them. Raises IdunnoError."""
-        return (await self.read((model, version))).values
+    async def sealed(self, user: str, name: str, value: str, timeout_s: float, *, like: bytes = b"") -> bytes:
+        """Encrypt a secret, if possible with the key of `like`. Raises InvalidArgument."""
+        values = checked_variables({name: value})
+        return seal(await self._keys.durable_key(timeout_s, like=like), user, name, values)
+
+    async def to_mask(self, model: str, number: int) -> Mapping[str, str]:
+        """The secrets of a version and of its name. Raises IdunnoError."""
+        machine = self._node.machine
+        version = machine.registry.version(model, number)
+        if version is None or version.denied:
+            raise PermissionDenied(version.denied if version else "the version was removed: see `idunno models`")
+        of_name = machine.secrets.of_name(model, machine.configs.of(model))
+        return await self.values_of(version, [*of_name, *machine.secrets.of_version(version)])
 
     def _follow(self, index: Index, effect: Effect) -> None:
-        if not isinstance(effect, ModelChanged):
-            self._keys.may_lack.set()
-            return
-        for version in self._node.machine.registry.versions(effect.model):
-            if version.access.secrets and (host := self._host(version.model, version.version)) is not None:
-                host.restarts.check()
+        self._keys.may_lack.set()
 
     # -- for clients -------------------------------------------------------------------------------
 
@@ -95,8 +87,7 @@ class SecretService(SecretSource):
 
     async def _set(self, call: Call[api.PutSecret]) -> Empty:
         user, name = await self._user(call), call.request.name
-        values = checked_variables({name: call.request.value})
-        command = SetSecret(name, seal(await self._keys.durable_key(left_s(call)), user, name, values))
+        command = SetSecret(name, await self.sealed(user, name, call.request.value, left_s(call)))
         await self._node.cluster.propose(
             command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
         )
@@ -120,15 +111,27 @@ class SecretService(SecretSource):
     async def _list(self, call: Call[Empty]) -> api.SecretList:
         user = await self._user(call)
         versions = trust.versions_of(self._node.machine, user)
+        copies = self._copies(user)
 
         def info(record: SecretRecord) -> api.SecretInfo:
             models = sorted({version.model for version in versions if record.name in version.access.secrets})
-            return api.SecretInfo(record.name, iso_time(record.at_ms), models)
+            return api.SecretInfo(record.name, iso_time(record.at_ms), models, copies.get(record.name, []))
 
         own = [
             record for record in self._node.machine.secrets.records() if record.owner == user and not record.is_env_file
         ]
         return api.SecretList([info(record) for record in sorted(own, key=lambda record: record.name)])
+
+    def _copies(self, user: str) -> dict[str, list[str]]:
+        """For each secret, the models that have a copy which this user has given."""
+        machine, copies = self._node.machine, dict[str, list[str]]()
+        for model in sorted(model_owners(machine)):
+            held = machine.secrets.of_name(model, machine.configs.of(model))
+            if (serving := machine.registry.find(model)) is not None:
+                held += machine.secrets.of_version(serving)
+            for name in {record.name for record in held if record.sealed_for == user}:
+                copies.setdefault(name, []).append(model)
+        return copies
 
     async def _seal_env(self, call: Call[api.EnvFile]) -> api.SealedEnv:
         user, model = await self._user(call), check_label("model", call.request.model)
@@ -139,7 +142,14 @@ class SecretService(SecretSource):
         return api.SealedEnv(sealed, sealed == old)
 
     async def _restarts(self, call: Call[api.AskRestarts]) -> api.Restarts:
-        versions, roster = self._versions_with(await self._user(call), call.request.name), self._node.machine.roster
+        versions = self._versions_with(await self._user(call), call.request.name)
+        return await self.restarts_of(versions, api.RESTARTS, call)
+
+    async def restarts_of(
+        self, versions: list[ModelRecord], method: Method[Q, api.Restarts], call: Call[Q]
+    ) -> api.Restarts:
+        """Where these versions still have earlier values. Their workers get the same call."""
+        roster = self._node.machine.roster
         pending, failed = list[str](), list[str]()
         for version in versions:
             where = f"{version.model} version {version.version} on {roster.name(self._node.id)}"
@@ -152,9 +162,7 @@ class SecretService(SecretSource):
         if not is_forwarded(call):
 
             async def ask(node: NodeId) -> api.Restarts:
-                return await self._node.peers.to(node).call(
-                    api.RESTARTS, call.request, timeout_s=ASK_S, actor=call.actor
-                )
+                return await self._node.peers.to(node).call(method, call.request, timeout_s=ASK_S, actor=call.actor)
 
             workers = {worker.node for version in versions for worker in version.workers} - {self._node.id}
             responses, errors = await ask_all(sorted(workers.intersection(roster.present_nodes())), ask)
@@ -163,3 +171,10 @@ class SecretService(SecretSource):
                 pending += response.pending
                 failed += response.failed
         return api.Restarts(pending[:LISTED_MAX], failed[:LISTED_MAX])
+
+
+def _how_to_set(version: ModelRecord, record: SecretRecord) -> str:
+    if record.is_env_file:
+        return "deploy it again with --env-file"
+    copy = f", and then `idunno config {version.model} --secret {record.name}`" if record.sealed_for else ""
+    return f"run `idunno secret set {record.name}`{copy}"

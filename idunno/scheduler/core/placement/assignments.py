@@ -141,6 +141,7 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False) -> Assignmen
         needs=record.needs,
         is_writable=record.is_writable,
         has_one_process=has_one_process(record),
+        has_settings=record.configured.has_settings,
     )
 
 

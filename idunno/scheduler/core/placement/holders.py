@@ -28,7 +28,13 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import Assign, Deploy, Unassign
-from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRecord, WorkerRecord, has_one_process
+from idunno.coordinator.state_machine.schema.records import (
+    ModelRecord,
+    NodeRecord,
+    WorkerRecord,
+    counts_of,
+    has_one_process,
+)
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
 
 ZoneOf: TypeAlias = Callable[[NodeId], str]
@@ -67,7 +73,10 @@ def workers_wanted(wanted: int, workers_min: int, workers_max: int, nodes: int) 
 
 def workers_of(version: ModelRecord | Deploy, nodes: int) -> int:
     """How many workers the version gets, of so many eligible `nodes`."""
-    counts = WorkerCounts(version.workers_wanted, version.workers_min, version.workers_max)
+    if isinstance(version, Deploy):
+        counts = WorkerCounts(version.workers_wanted, version.workers_min, version.workers_max)
+    else:
+        counts = counts_of(version)
     return 1 if is_one_process(version.replication, counts) else workers_wanted(*counts, nodes)
 
 

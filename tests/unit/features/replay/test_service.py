@@ -41,7 +41,12 @@ class Process:
 
 
 def version(strict, must_answer=False, has_network=False):
-    return Mock(strict=strict, must_answer=must_answer, access=Mock(ports=(443,) if has_network else ()))
+    return Mock(
+        strict=strict,
+        must_answer=must_answer,
+        configured=Mock(ports=()),
+        access=Mock(ports=(443,) if has_network else ()),
+    )
 
 
 async def outcome(*responses, old=AB, new=AB, silent=(), empty=False, strict=False, **more):

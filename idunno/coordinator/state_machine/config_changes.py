@@ -1,0 +1,171 @@
+"""The handler for the settings of a name (decision 85). The rules of machine.py apply."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, Exhausted, PermissionDenied
+from idunno.coordinator.state_machine import trust
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
+from idunno.coordinator.state_machine.ownership import first_owners, owner_of
+from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.configs import ConfigRecord, SetConfig
+from idunno.coordinator.state_machine.schema.records import MOVED, NOT_CONFIGURED, Configured, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
+from idunno.models.hosted.config import ModelConfig, changed, normal_host
+from idunno.wire.calls import Actor, Role
+
+CLAIMS_MAX: Final = 1_000
+"""The names of one user that have settings, and no version."""
+SECRETS_BYTES_MAX: Final = 256 * 1024
+"""Of all secrets of a name, which a process gets in one message."""
+
+
+def _set_config(machine: MachineState, command: SetConfig, caller: Caller) -> Done:
+    return machine.once(command, command.model, caller, lambda: _change(machine, command, caller.actor))
+
+
+def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
+    model, old = command.model, machine.configs.record(command.model)
+    config = changed(old.config, command.given, command.unset)
+    secrets = _new_secrets(machine, command, actor)
+    if config == old.config and not secrets:
+        return Done(changed=False)
+    owner, *co_owners = _owners(machine, command, actor)
+    is_by_user = not actor.may(Role.ADMIN) and (bool(secrets) or config.for_code != old.config.for_code)
+    overruled = [one for one in machine.registry.versions(model) if is_by_user and _is_anothers(one, actor)]
+
+    trust.check_user(machine, actor.name)
+    _check_hosts(machine, old, config, actor)
+    _check_ports(machine, sorted(set(config.network) - set(old.config.network)), owner, actor)
+    _check_running(machine, old, config, overruled)
+    _check_secrets_fit(machine, command, config)
+
+    claimed_by = owner if machine.registry.find(model) is None else ""
+    if claimed_by and not config:
+        machine.forget_name(model)
+        return Done()
+    machine.configs.put(
+        ConfigRecord(model, config, claimed_by, (is_by_user or old.is_by_user) and bool(config.for_code))
+    )
+    for user in co_owners:
+        machine.shares.share(MODEL, model, user)
+    _store_secrets(machine, old, config, secrets)
+    for record in overruled:
+        machine.registry.update(replace(record, configured=replace(record.configured, overruled_by=actor.name)))
+    configure_versions(machine, model)
+    _retry_failed(machine, model)
+    machine.emit(e.ModelChanged(model))
+    return Done()
+
+
+def configure_versions(machine: MachineState, model: str) -> None:
+    """Give each kept version what placement needs of the name's settings."""
+    config = machine.configs.of(model)
+    for record in machine.registry.versions(model):
+        overruled_by = record.configured.overruled_by if config.for_code else ""
+        configured = Configured(True, config.network, config.counts, overruled_by) if config else NOT_CONFIGURED
+        machine.registry.update(replace(record, configured=configured))
+    trust.enforce_on(machine, machine.registry.versions(model))
+
+
+def _owners(machine: MachineState, command: SetConfig, actor: Actor) -> tuple[str, ...]:
+    """The name's owner, and the co-owners that a new name gets. Raises Exhausted."""
+    if owner := owner_of(machine, MODEL, command.model):
+        return (owner,)
+    owners = first_owners(machine, command, actor)
+    if list(machine.configs.claims().values()).count(owners[0]) >= CLAIMS_MAX:
+        raise Exhausted(
+            f"{owners[0]} has {CLAIMS_MAX} names with only settings, which is the limit: `idunno undeploy` makes room"
+        )
+    return owners
+
+
+def _is_anothers(record: ModelRecord, actor: Actor) -> bool:
+    """Whether the version has something of its deployer that the actor's variables could misuse."""
+    if record.needs.gpu:
+        return True
+    if not record.access.secret_names or record.custody == MOVED or record.denied == trust.REVOKED:
+        return False
+    return bool(record.custody) or deployer_of(record) != actor.name  # a revoked user's name may be reused
+
+
+def _check_running(machine: MachineState, old: ConfigRecord, config: ModelConfig, overruled: list[ModelRecord]) -> None:
+    """A change must not deny a version that is in use. Raises PermissionDenied."""
+    for record in machine.versions_in_use(old.model):
+        version = f"version {record.version} of {old.model}"
+        if record in overruled:
+            has = "a GPU" if record.needs.gpu else f"secrets of {deployer_of(record)}"
+            raise PermissionDenied(
+                f"{version} has {has}, so you may not change its variables, secrets or ports: "
+                "ask an admin, or deploy a version yourself first"
+            )
+        if config.has_access and not old.config.has_access and (why := trust.why_no_access(record)):
+            raise PermissionDenied(f"{version} cannot have secrets or ports, because {why}")
+
+
+def _check_ports(machine: MachineState, added: list[int], owner: str, actor: Actor) -> None:
+    """The actor needs the grant too, or giving a name to an admin would open every port."""
+    for user in (owner, actor.name):
+        if why := trust.lacking_ports(machine, user, added):
+            raise PermissionDenied(why)
+
+
+def _check_hosts(machine: MachineState, old: ConfigRecord, config: ModelConfig, actor: Actor) -> None:
+    added = [host for host in config.hosts if host not in old.config.hosts]
+    becomes_public = config.public and not old.config.public
+    if (added or becomes_public) and not actor.may(Role.ADMIN):
+        raise PermissionDenied("only admins may assign a host name, or make one public: ask one")
+    for host in added:
+        for node in machine.roster.nodes():
+            if host in map(normal_host, (node.name, node.address.rpartition(":")[0])):
+                raise Conflict(f"{host} is a name of node {node.name}: give the app a host name of its own")
+        for other in machine.configs.records():
+            if host in other.config.hosts:
+                raise Conflict(
+                    f"{host} leads to {other.model}: `idunno config {other.model} --unset host.{host}` frees it"
+                )
+
+
+def _new_secrets(machine: MachineState, command: SetConfig, actor: Actor) -> list[SecretRecord]:
+    """The name's copies of the given secrets, as far as they differ. A version that was handed
+    over gets them too: nobody else could change its copies."""
+    handed_over = [record for record in machine.registry.versions(command.model) if record.custody]
+    records = []
+    for name, sealed in command.sealed.items():
+        holders = [holder_of(record) for record in handed_over if name in record.access.secret_names]
+        for holder in (name_holder(command.model), *holders):
+            old = machine.secrets.find(holder, name)
+            if old is None or old.sealed != sealed:
+                records.append(SecretRecord(holder, name, sealed, machine.now_ms, sealed_for=actor.name))
+    return records
+
+
+def _check_secrets_fit(machine: MachineState, command: SetConfig, config: ModelConfig) -> None:
+    kept = {record.name: record.sealed for record in machine.secrets.of_name(command.model, config)}
+    if sum(map(len, (kept | command.sealed).values())) > SECRETS_BYTES_MAX:
+        raise Exhausted(f"the secrets of a name may have {SECRETS_BYTES_MAX:,} bytes in all: unset some")
+
+
+def _store_secrets(machine: MachineState, old: ConfigRecord, config: ModelConfig, secrets: list[SecretRecord]) -> None:
+    for name in old.config.secrets:
+        if name not in config.secrets:
+            machine.secrets.remove(name_holder(old.model), name)
+    for secret in secrets:
+        machine.secrets.put(secret)
+    if secrets:
+        machine.emit(e.SecretSet())
+
+
+def _retry_failed(machine: MachineState, model: str) -> None:
+    """A version may have failed because of the earlier settings."""
+    for record in machine.versions_in_use(model):
+        if record.state == "failed" and not record.denied:
+            machine.registry.start_over(record, machine.roster.name)
+
+
+HANDLERS: Final[Handlers] = {SetConfig: _set_config}

@@ -1,0 +1,56 @@
+"""The settings of models' names, and their command, from state machine version 9 on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from idunno.coordinator.state_machine.schema.records import Record
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig
+
+
+class SetConfig(Record, frozen=True, tag="set-config"):
+    """A change of a name's settings. `given` and `unset` are as in `config.changed`."""
+
+    model: str
+    given: ModelConfig
+    unset: tuple[str, ...] = ()
+    sealed: dict[str, bytes] = msgspec.field(default_factory=dict)  # the given secrets, encrypted for the actor
+
+
+class ConfigRecord(Record, frozen=True):
+    model: str
+    config: ModelConfig
+    claimed_by: str = ""  # the owner of a name that has no version yet
+    is_by_user: bool = False  # not only admins have chosen its `config.for_code`
+
+
+class ConfigTable:
+    """The names that have settings."""
+
+    def __init__(self, records: Iterable[ConfigRecord] = ()) -> None:
+        self._records = {record.model: record for record in records}
+
+    def capture(self) -> Iterator[Row]:
+        return (("config", record, 1 + len(record.config.env)) for record in self.records())
+
+    def records(self) -> list[ConfigRecord]:
+        return list(self._records.values())
+
+    def record(self, model: str) -> ConfigRecord:
+        return self._records.get(model) or ConfigRecord(model, NO_CONFIG)
+
+    def of(self, model: str) -> ModelConfig:
+        return self.record(model).config
+
+    def claims(self) -> dict[str, str]:
+        """The owner of each name that has only settings."""
+        return {record.model: record.claimed_by for record in self._records.values() if record.claimed_by}
+
+    def put(self, record: ConfigRecord) -> None:
+        if record.config:
+            self._records[record.model] = record
+        else:
+            self._records.pop(record.model, None)

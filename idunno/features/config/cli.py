@@ -1,0 +1,95 @@
+"""The command for the settings of a name."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, TypedDict, Unpack, cast
+
+import click
+
+from idunno.cli.common import project_options, render
+from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, repeated
+from idunno.cli.common.running import note, result, work
+
+if TYPE_CHECKING:
+    from idunno.features.config.api import ConfigInfo, Setting
+
+
+class _Changes(TypedDict, total=False):
+    """The arguments of `Cluster.set_config`."""
+
+    env: dict[str, str]
+    env_file: Path
+    secrets: tuple[str, ...]
+    network: list[int]
+    memory: str
+    workers: int
+    min_workers: int
+    max_workers: int
+    health: str
+    hosts: tuple[str, ...]
+    public: bool
+    keep_logs: bool
+    unset: tuple[str, ...]
+
+
+@command("config", section=Section.MODELS, brief="lasting settings", example="idunno config churn --env THRESHOLD=0.2")
+@click.argument("model", type=TEXT, metavar="NAME")
+@repeated(
+    "--env",
+    callback=project_options.key_values,
+    metavar="NAME=VALUE",
+    help="An environment variable, which every user can read. May be repeated.",
+)
+@repeated("--secret", "secrets", metavar="NAME", help="Give the name a copy of this secret of yours. May be repeated.")
+@click.option("--env-file", type=LOCAL, metavar="FILE", help="Set the variables of this .env file, as secrets.")
+@click.option(
+    "--network",
+    multiple=True,
+    callback=project_options.ports,
+    metavar="PORTS",
+    help="Let it connect to these TCP ports of any host, such as 5432,443. The owner needs a grant.",
+)
+@click.option("--memory", type=TEXT, metavar="SIZE", help="Replace a process that takes more memory, such as 2GB.")
+@click.option("--workers", type=Count(min=1), metavar="N", help="The number of workers that serve it.")
+@click.option("--min-workers", type=Count(min=1), metavar="N", help="Keep it loaded on at least this many workers.")
+@click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most this many workers.")
+@click.option("--health", type=TEXT, metavar="PATH", help="The web app's path that shows whether a process works.")
+@repeated("--host", "hosts", metavar="HOST", help="Serve the web app at this host name. For admins. May be repeated.")
+@click.option("--public", is_flag=True, help="Ask for no key at its host names. For admins.")
+@click.option("--keep-logs", is_flag=True, help="Keep its log in private files on the workers.")
+@repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")
+def config(model: str, **options: Unpack[_Changes]) -> None:
+    """Show or change the settings of the model NAME, which outlast its deploys.
+
+    They can be set before the first deploy. A change restarts the processes in turn, and the
+    command waits for that. A flag of `deploy` overrides a setting for that version.
+    """
+    changes = cast(_Changes, {name: value for name, value in options.items() if value})
+    if changes:
+        info = work(lambda cluster: cluster.set_config(model, told=note, **changes))
+    else:
+        info = work(lambda cluster: cluster.config(model))
+    result(info, lambda: _show(info))
+
+
+def _show(info: ConfigInfo) -> None:
+    if not info.settings:
+        click.echo(f"{info.model} has no settings")
+        return
+    rows = [(one.key, _value(one), _source(one, info.version)) for one in info.settings]
+    render.table(["setting", "value", "from"], rows, reason="value")
+
+
+def _value(setting: Setting) -> str:
+    if setting.key.startswith("secret."):
+        return "***"
+    return setting.value or ('""' if setting.key.startswith("env.") else "yes")
+
+
+def _source(setting: Setting, version: int) -> str:
+    source = f"deploy of version {version}" if setting.source == "deploy" else setting.source
+    return f"{source} (overridden by {setting.overridden_by})" if setting.overridden_by else source
+
+
+COMMANDS = (config,)

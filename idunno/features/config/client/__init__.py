@@ -1,0 +1,21 @@
+"""Reads the settings of a name, for the client's other methods."""
+
+from __future__ import annotations
+
+from idunno.base.errors import Incompatible
+from idunno.client.connection.base import Base
+from idunno.features.config.api import GET_CONFIG, StoredConfig
+from idunno.models.hosted.config import ModelConfig
+from idunno.scheduler.api.calls import ByModel
+
+
+async def stored_config(client: Base, model: str) -> StoredConfig:
+    try:
+        return await client._call(GET_CONFIG, ByModel(model))
+    except Incompatible:  # while a node of 0.5.0 runs, no name has settings
+        return StoredConfig()
+
+
+async def config_of(client: Base, model: str) -> ModelConfig:
+    """Empty if the name has no settings, or is free."""
+    return (await stored_config(client, model)).config

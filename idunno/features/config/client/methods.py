@@ -1,0 +1,132 @@
+"""Client methods for the settings of a name."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, ModelFailed, NotFound
+from idunno.base.ids import check_label
+from idunno.base.text import some_of
+from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
+from idunno.features.config import api
+from idunno.features.config.api import ConfigInfo
+from idunno.features.config.client.sources import config_info
+from idunno.features.config.core import CONFIG
+from idunno.features.secrets.client.env_files import read_env_file
+from idunno.features.secrets.client.methods import wait_for_restarts
+from idunno.models.hosted.access import checked_ports
+from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, entries, memory_bytes, normal_host
+from idunno.models.hosted.variables import check_name, checked_variables
+from idunno.models.runs.options import as_names
+from idunno.scheduler.api.calls import ByModel
+
+
+class Configs(Base):
+    async def config(self, model: str) -> ConfigInfo:
+        """Return the settings of a model's name and of its serving version, with their sources.
+
+        Secrets have no values there. Raises NotFound if the name has no version and no settings.
+
+        >>> {one.key: one.value for one in (await cluster.config("digits")).settings}
+        """
+        info = await config_info(self, model)
+        if not info.owner:
+            raise NotFound(f"there is no model {model[:80]!r}, and that name has no settings: see `idunno owner ls`")
+        return info
+
+    async def set_config(
+        self,
+        model: str,
+        *,
+        env: Mapping[str, str] | None = None,
+        env_file: str | os.PathLike[str] | None = None,
+        secrets: Sequence[str] = (),
+        network: Sequence[int] = (),
+        memory: int | str = 0,
+        workers: int = 0,
+        min_workers: int = 0,
+        max_workers: int = 0,
+        health: str = "",
+        hosts: Sequence[str] = (),
+        public: bool | None = None,
+        keep_logs: bool | None = None,
+        unset: Sequence[str] = (),
+        told: Callable[[str], None] | None = None,
+    ) -> ConfigInfo:
+        """Change the settings of a model's name, and wait until its processes have them.
+
+        They last through deploys, rollbacks and transfers, and can be set before the first deploy:
+        see `idunno docs config`. What is not given stays, and variables, secrets, ports and hosts
+        are added to the present ones. `unset` first removes keys, such as "memory" or "env.MODE".
+
+        The name gets its own copies of your `secrets`, and those in `env_file`. `memory` limits
+        each process, as in "2GB". `health` is a path of the web app. Only admins add `hosts`, or
+        make them `public`. `told` gets notices.
+
+        Raises InvalidArgument, PermissionDenied, Conflict, and ModelFailed if the model does not
+        load with the new settings: they are stored all the same, and the old processes serve on.
+
+        >>> await cluster.set_config("digits", memory="2GB")
+        >>> await cluster.set_config("digits", unset=["memory"])
+        """
+        variables, names = checked_variables(env or {}), set(map(check_name, as_names(secrets)))
+        in_file = await asyncio.to_thread(read_env_file, Path(env_file)) if env_file else {}
+        values = {name: value for name, value in in_file.items() if name not in variables and name not in names}
+        given = ModelConfig(
+            env=variables,
+            secrets=tuple(sorted({*names, *values})),
+            network=checked_ports(network),
+            memory=memory_bytes(memory),
+            workers=workers,
+            min_workers=min_workers,
+            max_workers=max_workers,
+            health=health,
+            hosts=tuple(map(normal_host, as_names(hosts))),
+            public=public or False,
+            keep_logs=keep_logs or False,
+        )
+        turned_off = [key for key, value in (("public", public), ("keep-logs", keep_logs)) if value is False]
+        change = api.ChangeConfig(model, given, new_request(), (*as_names(unset), *turned_off), values)
+        return await change_config(self, change, told)
+
+
+async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[str], None] | None) -> ConfigInfo:
+    """Store the change, and wait for the processes. Raises as `set_config` does."""
+    model = check_label("model", change.model)
+    _check_types(change.given)
+    await client._check_upgraded(CONFIG_SINCE, "a setting of a name")
+    done = await client._change_routes(api.SET_CONFIG, change)
+    info = await config_info(client, model)
+    for text in done.notes:
+        (told or log.info)(text)
+    for text in (*done.warnings, *_overridden(info, change.given)):
+        (told or log.warning)(f"warning: {text}")
+    ask = partial(client._call, api.CONFIG_RESTARTS, ByModel(model))
+    if failure := await wait_for_restarts(ask, client._deadline(DEPLOY_S), "the settings are stored", told or log.info):
+        raise ModelFailed(
+            f"the settings are stored, but {failure}; correct them with `idunno config {model}`, "
+            "because a node that restarts has only the new ones"
+        )
+    return info
+
+
+def _check_types(given: ModelConfig) -> None:
+    try:
+        msgspec.msgpack.decode(msgspec.msgpack.encode(given), type=ModelConfig)
+    except (msgspec.ValidationError, TypeError, OverflowError, UnicodeError) as error:
+        raise InvalidArgument(f"a setting has a wrong value ({error}): see `idunno docs config`") from None
+
+
+def _overridden(info: ConfigInfo, given: ModelConfig) -> Iterator[str]:
+    keys = entries(given)
+    if lost := [one.key for one in info.settings if one.source == CONFIG and one.overridden_by and one.key in keys]:
+        yield (
+            f"the flags of version {info.version} override {some_of(lost)}: "
+            "the setting applies from the next deploy without them"
+        )

@@ -1,0 +1,89 @@
+"""Serves the RPCs that show and change the settings of a name. No response has a secret."""
+
+from __future__ import annotations
+
+import msgspec
+
+from idunno.base.errors import NotFound, PermissionDenied
+from idunno.coordinator.ports import is_forwarded
+from idunno.coordinator.state_machine import fitting, permissions, trust
+from idunno.coordinator.state_machine.ownership import owner_of
+from idunno.coordinator.state_machine.schema.configs import SetConfig
+from idunno.coordinator.state_machine.schema.records import MOVED, NEVER_SERVED
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.coordinator.state_machine.state.registry_state import reason_of
+from idunno.coordinator.state_machine.state.secrets import name_holder
+from idunno.features.config import api
+from idunno.features.config.service.notices import notices
+from idunno.features.secrets.api import Restarts
+from idunno.features.secrets.service.handlers import SecretService
+from idunno.models.hosted.config import CONFIG_SINCE
+from idunno.models.hosted.variables import checked_variables
+from idunno.node.system.context import NodeContext
+from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Call, left_s
+
+
+class ConfigService:
+    """The handlers of `idunno config`."""
+
+    def __init__(self, node: NodeContext, secrets: SecretService) -> None:
+        self._node, self._secrets = node, secrets
+        node.server.register(api.GET_CONFIG, self._get)
+        node.server.register(api.SET_CONFIG, self._set)
+        node.server.register(api.CONFIG_RESTARTS, self._restarts)
+
+    async def _get(self, call: Call[ByModel]) -> api.StoredConfig:
+        machine, model = await self._node.cluster.read(left_s(call)), call.request.model
+        config, serving = machine.configs.of(model), machine.registry.find(model)
+        copies = {one.sealed for one in machine.secrets.of_version(serving)} if serving and serving.custody else set()
+        replaced = [one.name for one in machine.secrets.of_name(model, config) if one.sealed in copies]
+        return api.StoredConfig(owner_of(machine, MODEL, model), msgspec.to_builtins(config), replaced)
+
+    async def _set(self, call: Call[api.ChangeConfig]) -> api.ConfigChanged:
+        machine, change = await self._node.cluster.read(left_s(call)), call.request
+        machine.roster.require_version(CONFIG_SINCE, "a setting of a name")
+        command = SetConfig(change.model, change.given, change.unset)
+        permissions.check(command, call.actor, machine)  # before anything is decrypted
+        trust.check_user(machine, call.actor.name)
+        names = checked_variables(dict.fromkeys(change.given.secrets, ""))
+        command = msgspec.structs.replace(command, sealed={name: await self._sealed(call, name) for name in names})
+        before = machine.configs.of(change.model)
+        await self._node.cluster.propose(command, actor=call.actor, request=change.request, timeout_s=left_s(call))
+        return notices(await self._node.cluster.read(left_s(call)), command, before, call.actor.name)
+
+    async def _sealed(self, call: Call[api.ChangeConfig], name: str) -> bytes:
+        """The value in the request, or the caller's own, or that of a transferred version."""
+        secrets, user, model = self._node.machine.secrets, call.actor.name, call.request.model
+        value = call.request.values.get(name)
+        if value is None and (own := secrets.find(user, name)) is not None:
+            return own.sealed
+        if value is None:
+            value = await self._handed_over(model, name)
+        old = secrets.find(name_holder(model), name)
+        return await self._secrets.sealed(user, name, value, left_s(call), like=old.sealed if old else b"")
+
+    async def _handed_over(self, model: str, name: str) -> str:
+        """Raises NotFound."""
+        machine = self._node.machine
+        serving = machine.registry.find(model)
+        if serving is not None and serving.custody == MOVED and name in serving.access.secret_names:
+            values = await self._secrets.values_of(serving, machine.secrets.of_version(serving))
+            if name in values:
+                return values[name]
+        raise NotFound(f"you have no secret {name} to copy: run `idunno secret set {name}` first")
+
+    async def _restarts(self, call: Call[ByModel]) -> Restarts:
+        machine, model = await self._node.cluster.read(left_s(call)), call.request.model
+        versions = [version for version in machine.versions_in_use(model) if not version.unloaded_by]
+        if versions and not permissions.owns(machine, call.actor, model):  # an error may quote its log
+            raise PermissionDenied(f"model {model} belongs to {versions[0].owner}: ask that user or an admin")
+        found = await self._secrets.restarts_of(versions, api.CONFIG_RESTARTS, call)
+        for version in versions:
+            if is_forwarded(call) or version.before == NEVER_SERVED:  # its deploy reports on it
+                continue
+            if version.state == "failed":
+                found.failed.append(f"version {version.version} has failed: {reason_of(version)}")
+            elif version.state != "deployed" and not fitting.why_none(machine.roster, version.needs, version.files):
+                found.pending.append(f"{model} version {version.version}")
+        return found

@@ -1,0 +1,82 @@
+"""What a user must know after a change of settings: who gets them, and which have no effect."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from idunno.base.text import some_of
+from idunno.coordinator.state_machine.machine_state import MachineState
+from idunno.coordinator.state_machine.ownership import owner_of
+from idunno.coordinator.state_machine.schema.configs import SetConfig
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, has_one_process
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.features.config.api import ConfigChanged
+from idunno.models.hosted.config import ModelConfig, entries, without
+from idunno.models.hosted.variables import READ_AT_START
+from idunno.models.hosted.web import WEB
+from idunno.scheduler.state.unconfined import runs_code
+
+
+def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user: str) -> ConfigChanged:
+    """`machine` has applied the command of this user."""
+    model, given = command.model, command.given
+    notes, warnings = list[str](), list[str]()
+    if not_set := [key[:80] for key in command.unset if without(before, key) == before]:
+        warnings.append(f"the name had no setting {some_of(not_set)}; a flag of `deploy` ends only with its version")
+    if late := [name for name in (*given.env, *given.secrets) if READ_AT_START.fullmatch(name)]:
+        warnings.append(f"{some_of(late)} may have no effect: variables are set after Python and NumPy have started")
+    if given.secrets:
+        warnings += _readers(machine, model, user)
+    if given.hosts or given.public:
+        notes.append(_addresses(machine, model))
+    if (serving := machine.registry.find(model)) is not None:
+        warnings += _unused(serving, given)
+        if given.network and not before.network and not serving.access.ports and _is_checked_code(serving):
+            warnings.append(
+                f"version {serving.version} was deployed without a network, so a job may still repeat and alter rows "
+                "to check its batching: deploy it again if it writes anything"
+            )
+        notes += _replicas(serving, before, machine.configs.of(model))
+    elif machine.configs.of(model):
+        notes.append(f"{model} has no version yet: its first deploy gets these settings")
+    if given.for_code:
+        denied = (one for one in machine.registry.versions(model)[1:] if one.denied)
+        warnings += [f"version {one.version} cannot serve again, because {one.denied}" for one in denied]
+    return ConfigChanged(notes, warnings)
+
+
+def _is_checked_code(version: ModelRecord) -> bool:
+    return runs_code(version.runtime) and version.runtime != WEB
+
+
+def _readers(machine: MachineState, model: str, user: str) -> Iterator[str]:
+    owner = owner_of(machine, MODEL, model)
+    owners = {owner, *machine.shares.co_owners(MODEL, model, owner)}
+    if others := sorted(owners - {user}):
+        yield f"{some_of(others)} may deploy {model}, and so can read its secrets"
+    deployers = {deployer_of(version) for version in machine.registry.versions(model) if not version.denied}
+    if strangers := sorted(deployers - owners - {user}):
+        yield f"the versions that {some_of(strangers)} deployed get these secrets too"
+
+
+def _addresses(machine: MachineState, model: str) -> str:
+    config, owner = machine.configs.of(model), owner_of(machine, MODEL, model)
+    who = "everyone, with no key" if config.public else "callers with a key"
+    return f"at {some_of(config.hosts)}, whatever {owner} deploys as {model} is served to {who}"
+
+
+def _unused(serving: ModelRecord, given: ModelConfig) -> Iterator[str]:
+    version = f"version {serving.version} is of kind {serving.runtime}"
+    if given.for_code and not runs_code(serving.runtime):
+        yield f"{version}, which runs no code of yours: it does not use {some_of(list(entries(given.for_code)))}"
+    if serving.runtime != WEB and (for_apps := ModelConfig(health=given.health, hosts=given.hosts)):
+        yield f"{version}, and no web app: it does not use {some_of(list(entries(for_apps)))}"
+
+
+def _replicas(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:
+    if serving.runtime == WEB and config.counts != before.counts:
+        yield (
+            "the app has one process"
+            if has_one_process(serving)
+            else "the app has replicas, which share no memory or files"
+        )

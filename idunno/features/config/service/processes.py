@@ -1,0 +1,104 @@
+"""Gives this node's model processes their settings: those of the version, and of its name."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from idunno.base.errors import ModelFailed, PermissionDenied
+from idunno.base.ids import Index
+from idunno.coordinator.state_machine import trust
+from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, RosterChanged
+from idunno.coordinator.state_machine.schema.records import ModelRecord, ports_of
+from idunno.coordinator.state_machine.state.secrets import SecretRecord
+from idunno.features.secrets.service.handlers import SecretService
+from idunno.models.hosted.web import WEB
+from idunno.node.system.context import NodeContext
+from idunno.scheduler.core.common.messages import Assignment
+from idunno.scheduler.state.unconfined import runs_code
+from idunno.worker.core.model_memory import Key
+from idunno.worker.core.process_spec import ProcessSettings
+from idunno.worker.hosting.host import ModelHost
+from idunno.worker.hosting.restarts import Revision, SettingsSource
+
+READ_S: Final = 30.0
+
+
+class ClusterSettings(SettingsSource):
+    """The settings in the state machine. `unconfined`: why this node has no sandbox, or ""."""
+
+    def __init__(
+        self, node: NodeContext, secrets: SecretService, host: Callable[[str, int], ModelHost | None], unconfined: str
+    ) -> None:
+        self._node, self._secrets, self._host, self._unconfined = node, secrets, host, unconfined
+        node.applier.subscribe(self._follow, ModelChanged, RosterChanged)
+
+    def revision(self, key: Key) -> object:
+        version = self._node.machine.registry.version(*key)
+        if version is None or version.denied:
+            return None
+        secrets = [*self._name_secrets(version), *self._node.machine.secrets.of_version(version)]
+        return _revision(self._plain(version), secrets)
+
+    async def read(self, assignment: Assignment) -> Revision:
+        key, machine = (assignment.model, assignment.version), self._node.machine
+        if self.revision(key) is None and not (assignment.access.secret_names or assignment.has_settings):
+            plain = ProcessSettings(ports=assignment.access.ports)
+            return Revision(_revision(plain, []), plain)
+        if self.revision(key) is None:  # the scheduler may be ahead of this node
+            await self._node.cluster.read(READ_S)
+        version = machine.registry.version(*key)
+        if version is None or version.denied:
+            raise PermissionDenied(version.denied if version else "the version was removed: see `idunno models`")
+        self._check_confined(version)
+        plain, of_name, own = self._plain(version), self._name_secrets(version), machine.secrets.of_version(version)
+        name_secrets = await self._secrets.values_of(version, of_name)
+        secrets = await self._secrets.values_of(version, own)
+        return Revision(_revision(plain, [*of_name, *own]), replace(plain, name_secrets=name_secrets, secrets=secrets))
+
+    def allows(self, key: Key, settings: ProcessSettings) -> bool:
+        version = self._node.machine.registry.version(*key)
+        if version is None:
+            return True
+        unset_ports = set(settings.ports).difference(ports_of(version))
+        return not trust.ungranted(self._node.machine, version.owner, unset_ports)
+
+    def _plain(self, version: ModelRecord) -> ProcessSettings:
+        """Without the secrets. A setting that means nothing to the kind restarts no process."""
+        config, has_code = self._node.machine.configs.of(version.model), runs_code(version.runtime)
+        return ProcessSettings(
+            variables=config.env if has_code else {},
+            ports=ports_of(version) if has_code else version.access.ports,
+            memory_bytes=config.memory,
+            health=config.health if version.runtime == WEB else "",
+        )
+
+    def _name_secrets(self, version: ModelRecord) -> list[SecretRecord]:
+        config = self._node.machine.configs.of(version.model)
+        return self._node.machine.secrets.of_name(version.model, config) if runs_code(version.runtime) else []
+
+    def _check_confined(self, version: ModelRecord) -> None:
+        """A variable can make an admin's code run other code. Raises ModelFailed."""
+        if (
+            self._unconfined
+            and runs_code(version.runtime)
+            and self._node.machine.configs.record(version.model).is_by_user
+        ):
+            raise ModelFailed(
+                f"this worker has no sandbox, because {self._unconfined}; so only admins may give a model variables, "
+                "secrets or ports: let one unset them all, and set them again"
+            )
+
+    def _follow(self, index: Index, effect: Effect) -> None:
+        registry = self._node.machine.registry
+        is_of_model = isinstance(effect, ModelChanged)
+        for version in registry.versions(effect.model) if isinstance(effect, ModelChanged) else registry.all_versions():
+            host = self._host(version.model, version.version)
+            if host is not None and (is_of_model or host.restarts.settings.ports):  # a grant may have ended
+                host.restarts.check()
+
+
+def _revision(plain: ProcessSettings, secrets: list[SecretRecord]) -> object:
+    """It stays equal if a secret only gets another holder, so a hand-over restarts nothing."""
+    return plain, [(secret.sealed, secret.at_ms) for secret in secrets]

@@ -1,0 +1,54 @@
+"""The description from which a worker starts a model's process."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from idunno.models.hosted.devices import Gpu
+
+
+@dataclass(frozen=True, slots=True)
+class Network:
+    """A process's access to the network, with the variables and files that it needs for it."""
+
+    variables: Mapping[str, str] = field(repr=False)  # one is a key
+    read: Sequence[str]
+    ports: tuple[int, ...] = ()  # only these, over TCP; empty: all
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessSettings:
+    """The part of a ProcessSpec that can change without a deploy. The processes are then replaced
+    in turn (hosting/restarts.py)."""
+
+    variables: Mapping[str, str] = field(default_factory=dict)  # the name's plain ones
+    name_secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
+    secrets: Mapping[str, str] = field(default_factory=dict, repr=False)  # the version's own
+    ports: tuple[int, ...] = ()  # of the version and its name
+    memory_bytes: int = 0  # 0: only the node's limit applies
+    health: str = ""  # as in ModelConfig
+
+
+NO_SETTINGS: Final = ProcessSettings()
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessSpec:
+    """How a process runs. `settings` take effect at the load of its model, and all else at its
+    start: a sandbox cannot be widened later."""
+
+    environment: str = ""  # the folder with its packages; "": it has the node's
+    network: Network | None = None
+    listens: bool = False  # as in Kind
+    gpu: Gpu | None = None
+    settings: ProcessSettings = NO_SETTINGS
+
+    @property
+    def fits_spare(self) -> bool:
+        """Whether it needs no wider sandbox than a process that was started ahead."""
+        return self.network is None and not self.listens and self.gpu is None
+
+
+PLAIN_PROCESS: Final = ProcessSpec()
