@@ -10,12 +10,12 @@ from urllib.parse import urlsplit
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
+from idunno.features.notify.core.markup import WITHOUT_MARKUP
 from idunno.features.notify.core.outbox import Event
 
 URL_MAX: Final = 4096
 TEXT_MAX: Final = 1700  # Discord refuses more than 2,000 characters
 _LINES: Final = {"open": "PROBLEM: {0.title}. Run: {0.command}", "closed": "RESOLVED: {0.title}", "test": "{0.title}"}
-_WITHOUT_MARKUP: Final = str.maketrans({"`": "'", "<": "(", ">": ")", "@": "(at)", "&": "+"})
 
 
 def is_http(url: str) -> bool:
@@ -43,11 +43,21 @@ def _is_valid(url: str) -> bool:
         return False
 
 
-def message(cluster: str, sender: str, events: Sequence[Event], dropped: int = 0) -> dict[str, object]:
+def message(
+    cluster: str, sender: str, events: Sequence[Event], dropped: int = 0, still_open: int = 0
+) -> dict[str, object]:
     """The body of a webhook's request. Its text is a heading, and a code block against markup."""
-    lines = [one_line(_LINES[one.state].format(one).translate(_WITHOUT_MARKUP)) + "\n" for one in events]
+    lines = [one_line(_LINES[one.state].format(one).translate(WITHOUT_MARKUP)) + "\n" for one in events]
     shown = sum(length < TEXT_MAX for length in accumulate(map(len, lines)))
     omitted = len(lines) - shown + dropped
     text = "".join(lines[:shown]) + (f"and {omitted} more. Run: idunno status\n" if omitted else "")
     text = f"idunno cluster {cluster[:8]}\n```\n{text}(from {sender})\n```"
-    return {"text": text, "parse": "none", "cluster": cluster, "sender": sender, "events": events, "dropped": dropped}
+    return {
+        "text": text,
+        "parse": "none",
+        "cluster": cluster,
+        "sender": sender,
+        "events": events,
+        "dropped": dropped,
+        "open": still_open,
+    }

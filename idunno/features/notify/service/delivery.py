@@ -12,7 +12,7 @@ from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.secret_commands import SetOutbox
 from idunno.coordinator.state_machine.state.secrets import CLUSTER, SecretRecord
 from idunno.features.notify.core.messages import message
-from idunno.features.notify.core.outbox import Event, Outbox
+from idunno.features.notify.core.outbox import Event, Outbox, outbox_of
 from idunno.features.notify.service import process
 from idunno.features.secrets.core.sealing import unseal
 from idunno.features.secrets.service.key_ring import KeyRing
@@ -40,7 +40,7 @@ class Delivery:
         if (key := await self._keys.key_of(target.sealed)) is None:
             return "no reachable node has the key of the URL: remove the target, and add it again"
         url = unseal(key, CLUSTER, "url", target.sealed)["url"]
-        body = message(self._cluster_id, self._node_name, events, dropped)
+        body = message(self._cluster_id, self._node_name, events, dropped, len(outbox_of(target).open))
         if error := await process.deliver(url, None if target.name.startswith(HEARTBEAT) else body):
             log.warning("notification not delivered", extra={"target": target.name, "error": error})
         return error

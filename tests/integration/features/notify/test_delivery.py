@@ -5,7 +5,9 @@ import json
 import socket
 import sys
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
 from idunno.features.notify import main
 from idunno.features.notify.core import messages, outbox
@@ -14,6 +16,7 @@ from tests.integration.features.notify.servers import Mail, serving
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 MESSAGE = messages.message("cluster", "n1", [outbox.QUORUM])
+CLOSED, SOON = replace(outbox.QUORUM, state="closed"), replace(outbox.QUORUM, key="other", level="soon", title="@all")
 
 
 async def test_a_message_is_a_post_and_a_heartbeat_a_get():
@@ -51,6 +54,40 @@ async def test_the_proxy_variables_apply(monkeypatch, no_proxy, counts):
     assert (len(direct), len(proxied)) == counts
 
 
+def test_only_discord_gets_its_own_user_agent():
+    assert main.user_agent("discord.com").startswith("DiscordBot (")
+    assert main.user_agent("notdiscord.com") == "idunno"
+
+
+@pytest.mark.parametrize(
+    ("events", "kind", "title"),
+    [
+        ([SOON, outbox.QUORUM], "failure", "PROBLEM: A node cannot reach a quorum, and 1 more"),
+        ([CLOSED, SOON], "warning", "PROBLEM: (at)all"),
+        ([outbox.QUORUM, CLOSED], "success", "RESOLVED: A node"),
+        ([outbox.TEST], "info", "TEST"),
+    ],
+)
+def test_apprise_gets_the_most_urgent_event_as_type_and_title(events, kind, title):
+    pytest.importorskip("apprise")
+    message = json.loads(msgspec.json.encode(messages.message("cluster", "n1", events)))
+    with serving() as (address, received):
+        assert main.deliver(f"json://{address}/200", message) == ""
+    sent = json.loads(received[0].body)
+    assert sent["type"] == kind
+    assert sent["title"].startswith(title)
+
+
+def test_a_pagers_incident_keeps_its_title_and_closes_with_the_last_problem(monkeypatch):
+    sent = []
+    apprise = pytest.importorskip("apprise")
+    monkeypatch.setattr(apprise.Apprise, "notify", lambda _, body, title, kind, **options: sent.append((title, kind)))
+    for event, still_open in [(outbox.QUORUM, 2), (CLOSED, 1), (CLOSED, 0)]:
+        message = msgspec.to_builtins(messages.message("c", "n1", [event], 0, still_open))
+        main.deliver("goalert://127.0.0.1/00000000-0000-4000-8000-000000000000", message)
+    assert sent == [("idunno cluster c", kind) for kind in ("failure", "info", "success")]
+
+
 def test_a_missing_apprise_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "apprise", None)
     assert "idunno[notify]" in main.deliver("unknown://token", None)
@@ -64,6 +101,7 @@ async def test_apprise_checks_urls_sends_mail_and_follows_no_redirect():
             assert await process.deliver(f"mailto://{address}?from=a@example.com&to=b@example.com", message) == ""
     (mail,) = (email.message_from_bytes(one, policy=email.policy.default) for one in received)
     assert "quorum" in mail.get_body().get_content()
+    assert mail["Subject"] == "PROBLEM: A node cannot reach a quorum (idunno cluster cluster)"
     with serving() as (address, received):
         assert await process.deliver(f"json://{address}/307", MESSAGE)
     assert len(received) == 1
