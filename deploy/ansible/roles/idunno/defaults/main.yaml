@@ -4,13 +4,17 @@ idunno_python: python3 # on the hosts: 3.11 or later, with the module venv
 idunno_extras: [] # such as [grpc, s3]
 idunno_pip_args: [] # such as [--no-index, --find-links, /srv/wheels]
 
+# The versions of the dependencies in a new environment: a file on the control machine, or "" for the newest.
+# By default it is the repository's, unless a folder of wheels decides them.
+idunno_constraints: "{{ '' if '--no-index' in idunno_pip_args else query('fileglob', role_path ~ '/../../../../constraints.txt') | join }}"
+
 # The node. A change restarts it.
 idunno_address: "{{ ansible_host | default(inventory_hostname) }}" # at which the other nodes reach it
 idunno_port: 7400
 idunno_zone: ""
 idunno_http: 127.0.0.1:8000
 idunno_settings: {} # further settings of node.toml, such as {model_memory: 8 GB}
-idunno_environment: {} # its environment variables
+idunno_environment: {} # its environment variables, which pip also gets during the install
 
 # These must not change once the node exists.
 idunno_name: "{{ inventory_hostname }}"

@@ -41,13 +41,31 @@
         dest: "{{ idunno_release }}/"
         mode: "0644"
 
+    - name: Copy the pinned versions
+      ansible.builtin.copy:
+        src: "{{ idunno_constraints }}"
+        dest: "{{ idunno_release }}/constraints.txt"
+        mode: "0644"
+      when: idunno_constraints is truthy
+
+    - name: Pass the node's variables to pip
+      ansible.builtin.copy:
+        content: "{{ idunno_environment | to_json }}"
+        dest: "{{ idunno_release }}/environment.json"
+        mode: "0600"
+      no_log: true
+
     # Ansible's pip module would need the package `packaging` in the host's own Python.
     - name: Install the wheel
-      ansible.builtin.shell: >-
-        umask 022 && {{ idunno_release | quote }}/bin/python -I -m pip install --quiet --disable-pip-version-check
-        {{ idunno_pip_args | map('quote') | join(' ') }} {{ idunno_requirement | quote }}
-        && sync --file-system {{ idunno_release | quote }} && touch {{ idunno_release | quote }}/complete
+      ansible.builtin.shell:
+        cmd: >-
+          umask 022 && {{ idunno_release | quote }}/bin/python -I -c {{ lookup('file', 'with_environment.py') | quote }}
+          {{ idunno_release | quote }}/environment.json
+          {{ idunno_release | quote }}/bin/python -I -m pip install --quiet --disable-pip-version-check
+          {{ (idunno_pins + idunno_pip_args) | map('quote') | join(' ') }} {{ idunno_requirement | quote }}
+          && sync --file-system {{ idunno_release | quote }} && touch {{ idunno_release | quote }}/complete
       vars:
+        idunno_pins: "{{ ['--constraint', idunno_release ~ '/constraints.txt'] if idunno_constraints else [] }}"
         idunno_requirement: "{{ idunno_release }}/{{ idunno_wheel | basename }}{{ '[%s]' % idunno_extras | join(',') if idunno_extras else '' }}"
       changed_when: true
 
