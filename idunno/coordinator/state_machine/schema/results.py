@@ -13,6 +13,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.coordinator.state_machine.schema import (
     commands,
+    configs,
     dataset_commands,
     key_commands,
     retention_commands,
@@ -172,6 +173,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     secret_commands.RemoveSecret: Done,
     secret_commands.SetTarget: Done,
     secret_commands.SetOutbox: Done,
+    configs.SetConfig: Done,
 }
 """The result type of every command."""
 
