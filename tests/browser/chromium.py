@@ -16,6 +16,7 @@ PROGRAM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "
 FLAGS = [
     *("--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--disable-extensions", "--remote-debugging-pipe"),
+    *("--host-resolver-rules=MAP *.idunno.test 127.0.0.1", "--no-proxy-server"),  # for the host names of apps
     *["--no-sandbox"] * (os.geteuid() == 0),  # as root it does not start with it
 ]
 WAIT_S = 60.0

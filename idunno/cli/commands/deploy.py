@@ -23,7 +23,7 @@ from idunno.cli.common.project_options import (
 )
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
 from idunno.cli.common.wait_reason import WaitReason
-from idunno.cli.common.web_urls import web_urls
+from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
@@ -190,7 +190,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     terminal = _Terminal()
     may_ask = can_ask() and not options["yes"]
 
-    def attempt(*, must_answer: bool) -> tuple[ModelInfo, list[str]]:
+    def attempt(*, must_answer: bool) -> tuple[ModelInfo, WebUrls]:
         return work(lambda cluster: _deploy(cluster, _request(name, path, options, must_answer=must_answer), terminal))
 
     try:
@@ -202,11 +202,10 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
         agree(f"Let it serve {name} anyway?")
         info, urls = attempt(must_answer=False)
 
-    for line in (*_worker_notes(info, options), *_version_notes(info, options, urls)):
+    for line in (*_worker_notes(info, options), *_version_notes(info, options, urls.shown())):
         note(line)
     fields: dict[str, object] = {"replay": info.replay, "source": info.source}
-    if urls:
-        fields["urls"] = urls
+    fields |= urls.json_fields()
     show_deployed(info, terminal.began, **fields)
 
 
@@ -284,7 +283,7 @@ class _Terminal:
                 self.tell(failure)
 
 
-async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal) -> tuple[ModelInfo, list[str]]:
+async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal) -> tuple[ModelInfo, WebUrls]:
     """The deployed version, and its URLs if it is a web app."""
     from idunno.client.deploy.request import Listener
     from idunno.client.deploy.steps import run_deploy
@@ -303,7 +302,7 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
         info = await run_deploy(cluster, request, listener)
 
     # If one of these calls fails, the model is deployed all the same.
-    urls: list[str] = []
+    urls = WebUrls()
     with suppress(IdunnoError):
         urls = await web_urls(cluster, name, info.runtime)
     if request.reference is None and info.replay is not None:

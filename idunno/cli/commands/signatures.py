@@ -60,7 +60,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         may_run_code = found.kind not in BUILT_IN or kind(found.kind).runs_code
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         page = [
-            *_page(found, mismatched, urls, parts),
+            *_page(found, mismatched, urls.shown(), parts),
             *_processes(app),
             *canary.lines(judged),
             *drift.lines(days),
@@ -70,7 +70,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
         document |= {"sandbox_warnings": warnings} if warnings else {}
-        document |= {"urls": urls} if urls else {}
+        document |= urls.json_fields()
         document |= {"one_process": app.one_process} if app else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
         return document, "".join(f"{render.printable(line)}\n" for line in page)

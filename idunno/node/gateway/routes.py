@@ -14,7 +14,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
-from idunno.coordinator.state_machine import fitting
+from idunno.coordinator.state_machine import fitting, hand_over
 from idunno.coordinator.state_machine.job_targets import has_typed_stages
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import tracking_name
@@ -95,7 +95,7 @@ class GatewayRoutes:
             has_rule=found is not None and bool(found.rule),
             owner=owner,
             owner_is_admin=is_admin,
-            is_given_away=owner != record.owner,
+            public_owners=hand_over.public_owners(self._machine, model),
         )
 
     def following_roster(self) -> list[str]:

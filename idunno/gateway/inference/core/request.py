@@ -270,8 +270,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """A rule judges the rollout."""
     owner: str = ""
     owner_is_admin: bool = False
-    is_given_away: bool = False
-    """`owner` has deployed the serving version, but the model was transferred to another user."""
+    public_owners: tuple[str, ...] = ()
+    """The users whose `public=USER` addresses serve it. The last one owns it."""
     is_tracked: bool = False
     """Its responses are kept, to be compared with labels (features/accuracy/)."""
     has_network: bool = False

@@ -7,15 +7,12 @@ from idunno.models.hosted.web import WEB
 
 
 def why_not_public(route: ModelRoute | None, owner: str) -> str:
-    """Empty if it is a web app of `owner`. Anyone can deploy a free name and give the model to
-    `owner`, so after a transfer `owner` must also have deployed the serving version."""
-    if route is None:
-        return "there is no such model"
-    if route.is_given_away:
-        return "the model was transferred, and its owner has not deployed the serving version"
-    if route.owner != owner:
-        return f"the model belongs to {route.owner}"
-    return why_no_app(route)
+    """Empty if it is a web app of `owner`, or one that an admin has transferred from `owner`."""
+    if route is None or owner in route.public_owners:
+        return why_no_app(route)
+    if route.public_owners:
+        return f"the model belongs to {route.public_owners[-1]}"
+    return "the model was transferred, and its owner has not deployed the serving version"
 
 
 def why_no_app(route: ModelRoute | None) -> str:

@@ -23,7 +23,7 @@ class Front:
         self.backend, self.keys, self.heads, self.exchanges = FakePredictions(), Keys(), [], []
         route = self.backend.routes["digits"]
         signature = replace(route.signature, kind="web")
-        self.backend.routes["shop"] = replace(route, model="shop", owner="ana", signature=signature)
+        self.backend.routes["shop"] = replace(route, model="shop", public_owners=("ana", "bea"), signature=signature)
         self.keys.change([Key("k", hash_key(KEY.encode()), "ben", "user", 3, ("predict",), ("shop",))])
         self.service = InferenceService(self.backend, lambda: 0.0)
         self.hosts = HostNames(names)

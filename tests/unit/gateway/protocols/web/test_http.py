@@ -217,7 +217,8 @@ def test_a_public_address_serves_only_its_owners_app_and_tells_no_reasons(at):
     front.send("GET /")
     front.exchanges[0].refuse(NotReady("n2 lacks the secret DATABASE"))
     refusal = front.client.answers()[0][::2]
-    for change in ({"owner": "ben"}, {"is_given_away": True}, {"signature": routes["digits"].signature}, None):
+    of_others = {"public_owners": ("ben",)}, {"public_owners": ()}
+    for change in (*of_others, {"signature": routes["digits"].signature}, None):
         routes["shop"] = change and replace(app, **change)
         front.send("GET /")
         assert front.client.answers()[0][::2] == refusal

@@ -9,7 +9,6 @@ from idunno.base.errors import NotReady
 from idunno.gateway.inference.core.route_table import ROUTES_MAX
 from idunno.runner.signatures.path_words import path_words
 from tests.unit.gateway.protocols.web.test_http import OWN
-from tests.unit.gateway.protocols.web.test_http import at as at
 
 WORDS = ("users", "orders", "score")
 

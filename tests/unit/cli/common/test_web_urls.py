@@ -1,0 +1,27 @@
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from idunno.cli.common.web_urls import urls_at
+
+LOOPBACK, OPEN = "http://127.0.0.1:8000", "https://10.0.0.1:8443"
+
+
+@pytest.mark.parametrize(
+    ("release", "origins", "hosts", "expected"),
+    [
+        ("0.6.0", [LOOPBACK], ["a.example"], ["http://a.example:8000/", "http://shop.localhost:8000/"]),
+        ("0.10.0", [LOOPBACK, OPEN], ["a.example"], ["https://a.example/", "http://shop.localhost:8000/"]),
+        ("0.6.0", [OPEN], [], []),
+        ("0.5.0", [LOOPBACK], [], []),
+    ],
+)
+def test_a_host_name_is_shown_only_where_it_is_served(release, origins, hosts, expected):
+    found = urls_at([SimpleNamespace(version=release, urls={"": origins})], "Shop", hosts)
+    assert found == (expected, [f"{origins[-1]}/web/Shop/"])
+
+
+def test_a_cluster_without_http_has_no_urls():
+    assert urls_at([SimpleNamespace(version="0.6.0", urls={})], "shop", ["a.example"]).json_fields() == {}
