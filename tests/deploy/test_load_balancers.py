@@ -27,6 +27,7 @@ from tests.connectors.servers import program
 
 CLONE_NEWNET = 0x40000000
 NAME = "models.example.com"
+SHOP_HOST = "shop.example.com"
 NGINX, HAPROXY, WITHOUT_RETRIES = 443, 444, 445
 WRITER = """
 import time
@@ -58,6 +59,10 @@ async def count(name: str):
 @app.get("/caller")
 async def caller(request: fastapi.Request):
     return request.client.host
+
+@app.get("/node")
+async def node(request: fastapi.Request):
+    return request.scope["server"][0]
 """
 
 
@@ -99,9 +104,9 @@ def running(*command):
 class Client:
     """It keeps its connection alive, and never tries again."""
 
-    def __init__(self, ca_file, host, port, key=""):
+    def __init__(self, ca_file, host, port, key="", name=NAME):
         self.connection = http.client.HTTPSConnection(
-            NAME, port, timeout=60, context=ssl.create_default_context(cafile=ca_file)
+            name, port, timeout=60, context=ssl.create_default_context(cafile=ca_file)
         )
         self.connection._create_connection = lambda _, *rest: socket.create_connection((host, port), *rest)
         self.headers = {"Authorization": f"Bearer {key}"} if key else {}
@@ -132,7 +137,7 @@ class Site:
         self.ca_file.write_bytes(ca_pem)
         key, csr = certificates.make_key_and_csr("site")
         bare = certificates.sign(ca_pem, ca_key, csr, common_name="site", role=Role.NODE)
-        (folder / "site.pem").write_bytes(certificates.sign_for_hosts(ca_pem, ca_key, bare, [NAME]) + key)
+        (folder / "site.pem").write_bytes(certificates.sign_for_hosts(ca_pem, ca_key, bare, [NAME, SHOP_HOST]) + key)
 
     def example(self, language):
         return example(language).replace("/etc/idunno", str(self.folder))
@@ -145,12 +150,17 @@ class Site:
     def worker_of(self, model):
         return next(row["workers"][0] for row in self.cluster.json("models") if row["model"] == model)
 
-    def ask_shop(self, host, port, method, path, **headers):
-        with closing(Client(self.ca_file, host, port, self.key)) as client:
-            return client.send(method, f"/web/shop{path}", **headers)
+    def ask_shop(self, host, port, method, path, name=NAME, **headers):
+        with closing(Client(self.ca_file, host, port, self.key, name)) as client:
+            return client.send(method, f"/web/shop{path}" if name == NAME else path, **headers)
 
     def wait_for(self, name, status, path="/readyz"):
         until(lambda: self.status(address_of(name), 8443, path) == status, f"{status} from {name}", timeout_s=90)
+
+    def wait_until_used(self, name):
+        """HAProxy takes a node back only after its next check."""
+        expected = 200, json.dumps(address_of(name))
+        until(lambda: self.ask_shop("127.0.0.1", HAPROXY, "GET", "/node") == expected, f"a request through {name}")
 
     def haproxy(self, port, change=str):
         path = self.folder / f"haproxy-{port}.cfg"
@@ -183,6 +193,7 @@ def site(tmp_path_factory):
         cluster.up()
         cluster.look("deploy", "writer", str(folder / "writer.py"), "--workers", "2", "--timeout", "90")
         cluster.look("deploy", "shop", str(folder / "shop"), "--timeout", "90")
+        cluster.look("config", "shop", "--host", SHOP_HOST)
         made = Site(cluster, folder)
         stack.enter_context(made.nginx())
         stack.enter_context(made.haproxy(HAPROXY))
@@ -236,10 +247,21 @@ def load(site, ports, kinds):
 
 @pytest.mark.parametrize("port", [NGINX, HAPROXY])
 @pytest.mark.parametrize("status", [500, 502, 503, 504])
-def test_a_post_that_a_web_app_fails_is_not_repeated(site, port, status):
-    path = f"/orders/{port}-{status}"
-    assert site.ask_shop("127.0.0.1", port, "POST", f"{path}?status={status}")[0] == status
+@pytest.mark.parametrize("name", [NAME, SHOP_HOST])
+def test_a_post_that_a_web_app_fails_is_not_repeated(site, port, status, name):
+    path = f"/orders/{port}-{status}-{name}"
+    assert site.ask_shop("127.0.0.1", port, "POST", f"{path}?status={status}", name)[0] == status
     assert site.ask_shop("127.0.0.1", port, "GET", path) == (200, "1")
+
+
+@pytest.mark.parametrize(
+    ("port", "origin"), [(NGINX, f"https://{SHOP_HOST}"), (HAPROXY, f"https://{SHOP_HOST}:{HAPROXY}")]
+)
+def test_a_host_name_has_only_the_app_and_takes_only_its_own_forms(site, port, origin):
+    ask = partial(site.ask_shop, "127.0.0.1", port, name=SHOP_HOST)
+    assert ask("GET", "/readyz") == (404, '{"detail":"Not Found"}')
+    assert [ask("POST", "/orders/form", Origin=page)[0] for page in (origin, f"https://{NAME}")] == [200, 403]
+    assert site.ask_shop("127.0.0.1", port, "POST", "/orders/form", Origin=origin)[0] == 403
 
 
 def test_only_the_balancer_tells_a_web_app_its_caller(site):
@@ -249,17 +271,18 @@ def test_only_the_balancer_tells_a_web_app_its_caller(site):
     assert site.ask_shop("10.0.0.1", 8443, "GET", "/caller", **claim) == (200, '"10.0.0.1"')
 
 
-def test_a_post_to_a_web_app_is_not_repeated_when_its_connection_breaks(site):
+@pytest.mark.parametrize("host", [NAME, SHOP_HOST])
+def test_a_post_to_a_web_app_is_not_repeated_when_its_connection_breaks(site, host):
     holder = site.worker_of("shop")
     other = next(name for name in site.cluster.names() if name != holder)
-    ports = {f"/orders/cut-{port}-{number}": port for port in (NGINX, HAPROXY) for number in range(6)}
+    ports = {f"/orders/cut-{host}-{port}-{number}": port for port in (NGINX, HAPROXY) for number in range(6)}
 
     def counts():
         return {site.ask_shop(address_of(holder), 8443, "GET", path)[1] for path in ports}
 
     with ThreadPoolExecutor(len(ports)) as pool:  # they are open together, so each node gets some
         posts = [
-            (port, pool.submit(site.ask_shop, "127.0.0.1", port, "POST", f"{path}?hang=1"))
+            (port, pool.submit(site.ask_shop, "127.0.0.1", port, "POST", f"{path}?hang=1", host))
             for path, port in ports.items()
         ]
         until(lambda: counts() == {"1"}, "the orders")
@@ -267,9 +290,10 @@ def test_a_post_to_a_web_app_is_not_repeated_when_its_connection_breaks(site):
     assert counts() == {"1"}
     assert {port for port, post in posts if post.result()[0] == 502} == {NGINX, HAPROXY}
     for port in (NGINX, HAPROXY) * 3:  # a node that takes no connection is still passed over
-        assert site.ask_shop("127.0.0.1", port, "POST", "/orders/later")[0] == 200
+        assert site.ask_shop("127.0.0.1", port, "POST", "/orders/later", host)[0] == 200
     site.cluster.start_node(other)
     site.wait_for(other, 200)
+    site.wait_until_used(other)
 
 
 def test_no_request_or_stream_fails_while_the_nodes_roll(site):
