@@ -84,6 +84,7 @@ nav:
           - reference/projects.md
           - reference/web-apps.md
           - reference/model-py.md
+          - reference/config.md
           - reference/secrets.md
           - reference/network.md
           - reference/training.md

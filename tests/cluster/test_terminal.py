@@ -76,6 +76,8 @@ ANY_CLUSTER = [
     Step("location ls", "{lake}"),
     Step("location rm {lake}", "removed"),
     Step("secret set TOKEN", r"value of TOKEN: *\nTOKEN is set", dialog=(("value of TOKEN", "unseen\r"),)),
+    table("config planned --env MODE=fast --memory 2GB", "env.MODE"),
+    Step("config planned --unset env --unset memory", "no settings"),
     table("secret ls", "TOKEN"),
     Step("secret rm TOKEN", "removed"),
     fails("notify test", "no target"),

@@ -173,7 +173,7 @@ def memory_bytes(size: int | str) -> int:
     """A limit that is given in bytes, or with its unit. Raises InvalidArgument."""
     if not isinstance(size, str):
         return size
-    if re.fullmatch(r"[0-9]{1,18}", size):
+    if re.fullmatch(r"[1-9][0-9]{0,17}", size):
         return int(size)
     if count := size_in(size):
         return count

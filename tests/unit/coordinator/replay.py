@@ -13,6 +13,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema import team_commands as team
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import (
@@ -24,6 +25,7 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
 from idunno.coordinator.state_machine.state.block_checks import small_block
+from idunno.models.hosted.config import ModelConfig
 from idunno.wire.calls import Actor
 from tests.support.state_machine import (
     ADMIN,
@@ -98,6 +100,9 @@ def _story(rng: random.Random, world: World, job: str) -> None:
         steps += [(c.GrantPorts("alice", (443, 5432)), ADMIN), (c.GrantPorts("alice", (443,), remove=True), ADMIN)]
         steps += [(SetSecret(f"S{version % 3}", job.encode()), ALICE), (RemoveSecret("S0"), ALICE)]
         steps += [(SetTarget("t", b""), ADMIN), (SetTarget("t", b"url"), ADMIN), (SetOutbox("t", 0, b"{}"), SYSTEM)]
+    if world.machine.roster.machine_version >= 9:
+        given = ModelConfig(env={f"V{version % 3}": job}, secrets=("S",))
+        steps += [(SetConfig("claimed", given, ("env.V0",), {"S": job.encode()}), ALICE)]
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)

@@ -5,11 +5,13 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema import team_commands as team
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
+from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.schema.records import ModelFile, Receipt
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
 from idunno.coordinator.state_machine.state.block_checks import small_block
+from idunno.models.hosted.config import ModelConfig
 from tests.support.state_machine import (
     N1,
     N2,
@@ -62,6 +64,7 @@ COMMANDS: list[c.Command] = [
     c.SetRule("digits", b"rule"),
     c.JudgeRollout("digits", 2, 0, b"evidence", b"report"),
     c.SetReference("digits", 1, b"profile"),
+    SetConfig("digits", ModelConfig(workers=2)),
     c.Configure("digits", 1, 2, 0, 1_000, 0, 0),
     c.SetApplication(ApplicationRecord("digits", default="0")),
     c.RemoveApplication("digits"),

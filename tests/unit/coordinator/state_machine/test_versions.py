@@ -113,6 +113,7 @@ def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -
         "retain-jobs": "RetainJobs",
         "set-secret": "SetSecret",
         "remove-secret": "RemoveSecret",
+        "set-config": "SetConfig",
     }
 
 
