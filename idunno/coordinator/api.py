@@ -277,6 +277,8 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     stored_bytes: dict[str, int] = {}
     # What is under way or away, so that `status --check` does not pass yet; None before 0.5.0.
     unsettled: list[str] | None = None
+    # By node that has started in the last hour: the models that it has set up, but could not call.
+    uncalled: dict[str, list[str]] = {}
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

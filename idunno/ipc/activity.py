@@ -1,5 +1,6 @@
 # Whether a model's process is serving an online request, in a shared memory page that the process
-# writes and its agent reads. The page also says which parts of the model run compiled.
+# writes and its agent reads. The page also says which parts of the model run compiled, and
+# what the process has found out about its health.
 #
 # Why: online requests bypass the agent (inference.py). If the process hangs or dies, only this
 #      shows whether a request or the agent's task was the cause.
@@ -8,7 +9,8 @@ from __future__ import annotations
 import mmap
 import struct
 import zlib
-from typing import Final
+from contextlib import suppress
+from typing import Annotated, Final
 
 import msgspec
 
@@ -21,10 +23,27 @@ _MISMATCH_AT: Final = _FIELDS.size
 _WEB_AT: Final = 32
 """The same fields for a web app's loop, which has its own thread. The first is when it last ran."""
 _BEGUN: Final = slice(56, 64)
-_PARTS_AT: Final = 64
+_SYMPTOM_BYTES: Final = 192
+_ROUTE_CHARACTERS_MAX: Final = 120
+_OF_PATH_AT: Final = 64
+_OF_REQUESTS_AT: Final = _OF_PATH_AT + _SYMPTOM_BYTES
+_PARTS_AT: Final = _OF_REQUESTS_AT + _SYMPTOM_BYTES
 _PARTS_BYTES_MAX: Final = 32 * 1024
 _TIME: Final = struct.Struct("<d")
 SIZE: Final = mmap.PAGESIZE
+
+
+class Symptom(msgspec.Struct, frozen=True, array_like=True):
+    """Failures of a process with no success in between: of its health path, or of one route."""
+
+    lasted_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)]  # from the first to the last
+    status: int | None = None  # of the health path; 0: no response; None: requests fail
+    route: str = ""  # of those requests; "": rows
+    is_proved: bool = True  # False: the process has never answered this route, so they may be bad
+
+
+def path_failure(path: str, status: int) -> str:
+    return f"its health path {path} " + (f"responds {status}" if status else "does not respond")
 
 
 class Activity:
@@ -65,6 +84,10 @@ class Activity:
         """The total time spent on requests."""
         return sum(self._both(1))
 
+    @property
+    def has_batch(self) -> bool:
+        return self._both(0)[0] > 0
+
     def request_since(self) -> float | None:
         """When the current request or its current call began; None if there is none."""
         return min(filter(None, self._both(0)), default=None)
@@ -81,6 +104,29 @@ class Activity:
     @property
     def has_mismatch(self) -> bool:
         return self._page[_MISMATCH_AT] != 0
+
+    def report_path(self, symptom: Symptom | None) -> None:
+        self._write_symptom(_OF_PATH_AT, symptom)
+
+    def report_requests(self, symptom: Symptom | None) -> None:
+        self._write_symptom(_OF_REQUESTS_AT, symptom)
+
+    def symptoms(self) -> list[Symptom]:
+        """The last reports, without one that is half written or malformed."""
+        found = []
+        for at in (_OF_PATH_AT, _OF_REQUESTS_AT):
+            if self._page[at]:
+                with suppress(zlib.error, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+                    content = zlib.decompress(self._page[at : at + _SYMPTOM_BYTES])
+                    found.append(msgspec.msgpack.decode(content[:_SYMPTOM_BYTES], type=Symptom))
+        return found
+
+    def _write_symptom(self, at: int, symptom: Symptom | None) -> None:
+        content = b"\0"
+        if symptom is not None:
+            short = msgspec.structs.replace(symptom, route=symptom.route[:_ROUTE_CHARACTERS_MAX])
+            content = zlib.compress(msgspec.msgpack.encode(short), level=0)[:_SYMPTOM_BYTES]  # for its checksum
+        self._page[at : at + len(content)] = content
 
     def report_parts(self, parts: list[ModelPart]) -> None:
         """Compressed, to fit and to have a checksum. What does not fit loses its cheapest parts."""

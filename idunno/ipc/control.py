@@ -60,6 +60,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     secrets: dict[str, str] = {}  # environment variables; these three are as in ProcessSettings
     name_secrets: dict[str, str] = {}
     variables: dict[str, str] = {}
+    health: str = ""  # the path that a web app must pass, now and periodically
 
     @property
     def secret_values(self) -> list[str]:
@@ -226,6 +227,10 @@ class Replay(msgspec.Struct, frozen=True, tag="replay"):
     record: bytes  # from replay_page.py
 
 
+class SelfTest(msgspec.Struct, frozen=True, tag="self-test"):
+    """Call the model with its example, or with a synthetic row."""
+
+
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
     """The agent no longer wants the result of its last Run: end it between two chunks, and respond
     with Refused. If the response is already sent, this has no effect."""
@@ -248,6 +253,7 @@ Request: TypeAlias = (
     | FixOutputs
     | Answer
     | Replay
+    | SelfTest
     | Stop
 )
 
@@ -357,6 +363,10 @@ class Replayed(msgspec.Struct, frozen=True, tag="replayed"):
     outputs_differ: int = 0
 
 
+class SelfTested(msgspec.Struct, frozen=True, tag="self-tested"):
+    is_called: bool  # False: it has no such rows, and no health path
+
+
 class Refused(msgspec.Struct, frozen=True, tag="refused"):
     """The request failed, the child lives on. `code` is one of base/errors.py."""
 
@@ -378,6 +388,7 @@ Response: TypeAlias = (
     | Direction
     | Answered
     | Replayed
+    | SelfTested
     | Refused
 )
 

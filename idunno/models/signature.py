@@ -197,6 +197,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     threads: int = 0  # for a web app's handlers, from model.toml; 0: as its command says
     differences: tuple[str, ...] = ()  # what a web app's project declares, and idunno does not apply
     path_words: tuple[str, ...] = ()  # of the paths in a web app's sources; its routes are named by them
+    answers_synthetic: bool = False  # its code has answered a synthetic row at its first load
 
     @property
     def image(self) -> ImagePreprocessing | None:

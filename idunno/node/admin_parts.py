@@ -39,7 +39,12 @@ class AdminParts(Parts):
         AuditService(self.context, self.schedules.owners)
         BackupService(self.context, self.small, self.small_copies.fetch, self.keys, self.secret_keys)
         report = OwnReport(
-            name, platform, self.driver, self.proofs, None if self.serving is None else self.serving.gateway
+            name,
+            platform,
+            self.driver,
+            self.proofs,
+            self.healer,
+            None if self.serving is None else self.serving.gateway,
         )
         if self.serving is not None:
             report.address_problems = self.serving.problems

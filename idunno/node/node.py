@@ -145,6 +145,7 @@ class Node(AdminParts):
         self._to_stop.add("logs of models", self.model_logs.stop)
         await self.agent.start()
         self.agent.background.begin(self.proofs.check_for_ever(), "proofs of models")
+        self.agent.background.begin(self.healer.check_for_ever(), "health of processes")
         self.health.start(self._tasks_of("health"), None if self.dashboard is None else self.dashboard.drift_tracker)
         self.schedules.start(self._tasks_of("schedules"))
         self.user_code.start()

@@ -91,6 +91,7 @@ from idunno.worker.core.cores import cores_of
 from idunno.worker.datasets.inspector import Inspector
 from idunno.worker.datasets.run import Runs
 from idunno.worker.datasets.source import Inspectors
+from idunno.worker.health.healer import Healer
 from idunno.worker.proofs import Proofs
 from idunno.worker.tasks.warm_up import WarmUps
 
@@ -321,7 +322,8 @@ class Parts:
         )
         ExampleService(self.context, self.agent.host)
         DeviceUses(self.context, self.agent.host)
-        self.proofs = Proofs(me, self.coordinator, self.agent)
+        self.proofs = Proofs(me, self.coordinator, self.agent, replays.records_of)
+        self.healer = Healer(self.coordinator, self.agent)
         ModelSetups(self.context, self.proofs)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None

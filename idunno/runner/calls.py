@@ -18,7 +18,7 @@ import msgspec
 
 from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed
 from idunno.base.text import join_notes, one_line
-from idunno.ipc.calls import Poll, Progress, decode_opening, decode_poll
+from idunno.ipc.calls import Ending, Poll, Progress, decode_opening, decode_poll
 from idunno.ipc.inference import BatchResponse, BodyRequest, CallLoad, Refusal, StreamRequest
 from idunno.ipc.packets import Bytes
 from idunno.models import options, parameters
@@ -27,6 +27,7 @@ from idunno.models.signature import Signature
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.request_batch import row_error
 from idunno.runner.bodies import BodyReader, parse_body
+from idunno.runner.health.batches import fingerprint
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.calls import SLICE_S, Calls, OpenCall
 from idunno.runner.interface.model import CallContext, handler_of
@@ -51,6 +52,7 @@ class CallServer(Calls):
     ) -> None:
         super().__init__(on_step)
         self._model, self._run_batch, self._bodies = model, run_batch, BodyReader()
+        self.on_ending: Callable[[int, Ending], None] = lambda fingerprint, ending: None
         self._opened_s = 0.0  # of the latest call
         self._report_slots: Callable[[], SlotReport] | None = None  # kept, so that a poll needs no model
 
@@ -84,6 +86,7 @@ class CallServer(Calls):
             stream = Call({}, row=batch.groups[0][0], endpoint=STREAM)
             self.open(request.stream, lambda _: model.open(stream, context), {}, is_generator=True)
             notes = batch.notes
+        self._open[request.stream].fingerprint = fingerprint(request, data).content
         response, line = self._poll(request, Poll({request.stream: 0}), began_s)
         return msgspec.structs.replace(response, notes=notes), line
 
@@ -112,6 +115,8 @@ class CallServer(Calls):
             call.expires_s = now_s + request.keep_s
             if call.events or call.ending is not None:
                 progress.append(Progress(number, call.events, call.ending))
+            if call.ending is not None:
+                self.on_ending(call.fingerprint, call.ending)
             if call.ending is not None and request.step in OPENING:  # else it stays until its end has arrived
                 self.close(number)
         slots = None if self._report_slots is None else self._report_slots()

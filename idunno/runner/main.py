@@ -63,6 +63,8 @@ from idunno.ipc.control import (
     Rewrite,
     Run,
     Sample,
+    SelfTest,
+    SelfTested,
     Settle,
     Stop,
     Survey,
@@ -81,6 +83,9 @@ from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.rejections import is_oom
+from idunno.runner.health.path import READY_S, HealthPath, Unhealthy
+from idunno.runner.health.self_test import self_test
+from idunno.runner.health.streaks import Streaks
 from idunno.runner.interface.model import CallContext, Observer
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import WebApp
@@ -130,11 +135,16 @@ class ModelRunner:
         self._directing: Generator[Direction, bytes, None]  # the last task of an application
         self.observer: Observer | None = None
         self.web: WebApp | None = None
+        self.health_path: HealthPath | None = None
+        self.streaks = Streaks(lambda symptom: None)
+        self.is_working = False  # for the agent
+        self._loaded: Load
         self.on_web_app: Callable[[WebApp], None] = lambda app: None
         self.on_mismatch: Callable[[], None] = lambda: None
         self.on_parts: Callable[[list[ModelPart]], None] | None = None
 
     def handle(self, request: Request) -> Response:
+        self.is_working = True
         try:
             match request:
                 case Prepare():
@@ -197,10 +207,13 @@ class ModelRunner:
                     return answer_example(self.model(), request)
                 case Replay():
                     return replay(self.model(), request.record)
+                case SelfTest():
+                    is_called = self_test(self.model(), Path(self._loaded.folder), has_effects=self._loaded.has_effects)
+                    return SelfTested(is_called or self.health_path is not None)
                 case Stop():
                     raise AssertionError("a stop has no response")
         except IdunnoError as error:
-            recurs = _where_it_recurs(error) if isinstance(request, Load) else ""
+            recurs = _where_it_recurs(error, request) if isinstance(request, Load) else ""
             return Refused(error.code, one_line(str(error)), recurs, isinstance(error, RowsInteract))
         except OSError as error:
             return Refused(
@@ -208,6 +221,8 @@ class ModelRunner:
             )
         except MemoryError:
             return Refused(ModelFailed.code, "out of memory in the model's process: use a smaller batch")
+        finally:
+            self.is_working = False
 
     def free_memory(self) -> None:
         """Give the memory that the largest task so far needed back to the machine."""
@@ -228,6 +243,7 @@ class ModelRunner:
         return Splits(self._tasks)
 
     def _load(self, request: Load) -> Loaded:
+        asked_s = time.monotonic()
         _prepare(request)
         began_s = _unhindered_s()
         is_new = request.signature is None
@@ -254,12 +270,23 @@ class ModelRunner:
         model.inner.on_error = Tracebacks().show  # only now: synthetic rows are expected to fail
         self._tasks.sources.close()
         self._model, self._tasks = model, self._new_tasks()
-        if model.inner.web is not None:
-            self.web = model.inner.web
+        self._loaded, self.streaks.has_network, self.web = request, request.has_effects, model.inner.web
+        if request.health:
+            self._await_health(request.health, time.monotonic() - asked_s)
+        if self.web is not None:
             self.on_web_app(self.web)
         return Loaded(
             summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))), device
         )
+
+    def _await_health(self, path: str, loaded_in_s: float) -> None:
+        """Raises Unhealthy."""
+        if self.web is None:
+            sys.stderr.write(f"idunno does not call the health path {path}: this version is not a web app\n")
+            return
+        timeout_s = self.model().signature.load_timeout_s
+        self.health_path = HealthPath(self.web, path)
+        self.health_path.await_ready(timeout_s - loaded_in_s - 1 if timeout_s else READY_S)
 
     def _adopt(self, signature: Signature | None) -> None:
         """Serve all later requests and jobs with this signature, and so with its policy."""
@@ -274,8 +301,10 @@ def _has_own_defaults(request: Load) -> bool:
     return not Path(request.folder, objects.NAME).exists()
 
 
-def _where_it_recurs(error: IdunnoError) -> str:
+def _where_it_recurs(error: IdunnoError, request: Load) -> str:
     """Where a failed load would fail again. Nodes may differ in their packages and libraries."""
+    if isinstance(error, Unhealthy) and request.signature is not None:  # it has passed before
+        return ""
     cause = error.__cause__
     is_of_system = isinstance(cause, OSError) and not isinstance(cause, FileNotFoundError | PermissionError)
     if is_of_system or is_oom(str(error)):
@@ -407,8 +436,14 @@ def _serve_web(work: ServeLoop, runner: ModelRunner, packets: Packets, activity:
 
     sys.setswitchinterval(WEB_GIL_SWITCH_S)
     gc.set_threshold(*WEB_GC_THRESHOLDS)
-    server = WebServer(app, packets, activity, runner.model().context(observer=runner.observer))
-    work.open(RequestHandler(server, runner.model, activity, runner.observer))
+    server = WebServer(app, packets, activity, runner.model().context(observer=runner.observer), runner.streaks)
+    work.open(RequestHandler(server, runner.model, activity, runner.observer, runner.streaks))
+
+    def is_busy() -> bool:
+        return runner.is_working or activity.has_batch or server.has_requests
+
+    if runner.health_path is not None:
+        runner.health_path.watch(activity.report_path, is_busy)
 
 
 def main() -> None:
@@ -440,7 +475,8 @@ def main() -> None:
         sys.setswitchinterval(GIL_SWITCH_S)
         runner.observer = _observer(page)
         packets, activity = Packets(inherited_socket(channel)), Activity(page)
-        work.open(RequestHandler(packets, runner.model, activity, runner.observer))
+        runner.streaks = Streaks(activity.report_requests)
+        work.open(RequestHandler(packets, runner.model, activity, runner.observer, runner.streaks))
         runner.on_mismatch, runner.on_parts = activity.report_mismatch, activity.report_parts
         runner.on_web_app = partial(_serve_web, work, runner, packets, activity)
         os.close(page)

@@ -47,6 +47,8 @@ from idunno.runner.compat import CompatCallServer
 from idunno.runner.encoders.json import RESPONSE_BYTES_MAX, JsonEncoder
 from idunno.runner.encoders.stages import StageEncoder
 from idunno.runner.encoders.tensors import TensorEncoder
+from idunno.runner.health.batches import BatchWatch
+from idunno.runner.health.streaks import Streaks
 from idunno.runner.interface.model import CallContext, Expired, Observer, Resized, Results, Unit
 from idunno.runner.interface.outputs import Columns
 from idunno.runner.jobs.time_slicer import CHUNK_S
@@ -73,11 +75,14 @@ class RequestHandler:
         model: Callable[[], BatchedModel],
         activity: Activity,
         observer: Observer | None = None,
+        streaks: Streaks | None = None,
     ) -> None:
         self._packets, self._activity = packets, activity
         self._run_batch = BatchRunner(model, activity.begin, observer).run
         # The model's timeout is for each step.
         self._calls = CompatCallServer(model, self._run_batch, lambda: activity.begin(time.monotonic()))
+        self._watch = BatchWatch(streaks or Streaks(lambda symptom: None), BatchRunner(model, activity.begin).run)
+        self._calls.on_ending = self._watch.saw_call
 
     def fileno(self) -> int:
         return self._packets.fileno()
@@ -99,6 +104,7 @@ class RequestHandler:
             response, data = BatchResponse(message.id, [], 0.0, [refusal], web=WebEvent()), ()
         else:
             response, data = self._run_batch(message, packet.data, began_s)
+            self._watch.saw(message, packet.data, response, began_s)
         if self._calls:
             response = msgspec.structs.replace(response, open_streams=self._calls.expire(began_s))
         self._activity.end(time.monotonic() - began_s)

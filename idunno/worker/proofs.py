@@ -2,9 +2,11 @@
 #
 # Rule 1: After a start, the node proves each version that it could be given, one at a time.
 # Rule 2: A failed version is retried even if the scheduler has enough workers without this one.
+# Rule 3: What is loaded for a proof is called too (health/first_calls.py).
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from idunno.base import tasks
@@ -20,31 +22,42 @@ from idunno.coordinator.state_machine.schema.records import (
     deployer_of,
     ports_of,
 )
+from idunno.models.hosted.web import WEB
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.placement.assignments import assignment_of
 from idunno.scheduler.state.unconfined import is_trusted, runs_code
 from idunno.wire.calls import Actor, Role
 from idunno.worker.agent import REPORT_S, Agent
 from idunno.worker.core.model_memory import Key
+from idunno.worker.health.first_calls import FirstCalls, RecordsOf
+from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.loads import SetupFailure
 from idunno.worker.trial_host import TrialHost
 
 CHECK_S: Final = 0.25  # while a user or an upgrade waits for the outcome
 IDLE_CHECK_S: Final = 5.0  # with RETRY_MS, still less than a minute
 RETRY_MS: Final = 45_000  # longer than the scheduler's pause, so that only one of them retries
+EXTRA_LOADS_MAX: Final = 20  # of versions with sources that would else share a load; there may be thousands
 
 
 class Proofs:
     """The check of this node's versions, and its results."""
 
-    def __init__(self, me: NodeId, cluster: Log, agent: Agent) -> None:
+    def __init__(self, me: NodeId, cluster: Log, agent: Agent, records_of: RecordsOf) -> None:
         self._me, self._cluster, self._machine = me, cluster, cluster.machine
         self.agent, self._loader = agent, agent.loader
         self._unproved: set[Key] | None = None
+        self._calls = FirstCalls(records_of)
+        self._with_own_load: set[Key] = set()
 
     def failures(self) -> dict[Key, SetupFailure]:
         """The versions that this node cannot set up. Each stays listed during its retries."""
-        return {key: failure for key, failure in self._loader.failures.items() if self._wanted(key)}
+        failures = self._calls.failures | self._loader.failures
+        return {key: failure for key, failure in failures.items() if self._wanted(key)}
+
+    def uncalled(self) -> list[Key]:
+        """The versions that have passed lately without a call."""
+        return [key for key in self._calls.uncalled() if self._wanted(key) and not self._has_passed_path(key)]
 
     def unproved(self) -> list[Key] | None:
         """The versions that have neither loaded nor failed yet. None: they are not known yet."""
@@ -67,6 +80,8 @@ class Proofs:
         """Replace the version's processes, or set it up again. Raises IdunnoError."""
         if (host := self.agent.host(*key)) is not None and host.is_serving:
             await host.restart()
+            if key in self._calls.failures:
+                await self._prove(key)
             return
         await self._assign(key, "a user has restarted the model")
         while (worker := self._worker(key)) is not None:
@@ -96,14 +111,16 @@ class Proofs:
 
     def _due_retries(self) -> list[Key]:
         now_ms = self._loader.now_ms()
-        return [key for key, failure in self._loader.failures.items() if now_ms >= failure.last_ms + RETRY_MS]
+        failures = self._calls.failures | self._loader.failures
+        return [key for key, failure in failures.items() if now_ms >= failure.last_ms + RETRY_MS]
 
     async def _prove(self, key: Key) -> bool:
         """Check the version once. False: the outcome is still open. Raises IdunnoError."""
         if (record := self._wanted(key)) is None:
+            self._calls.failures.pop(key, None)
             return True
         if (host := self.agent.host(*key)) is not None:
-            return await host.prove()
+            return await self._prove_hosted(record, host)
         worker = self._worker(key)
         if worker is None:
             return await self._try(record, was_worker=False)
@@ -116,10 +133,40 @@ class Proofs:
             await self._assign(key, "it can set the version up again")
         return has_passed
 
+    async def _prove_hosted(self, record: ModelRecord, host: ModelHost) -> bool:
+        if not await host.prove(must_load=self._must_load(record)):
+            return False
+        self._calls.skip(host.key)  # unless a call follows
+        if host.state == "ready" and host.processes.idle:
+            runner = host.processes.idle.pop()  # unlike a task, this does not count as a use of the model
+            try:
+                await self._calls.call(record, runner, host.signature)
+            finally:
+                await host.release(runner, done=False)
+                self._loader.notify()
+        return True
+
+    def _has_passed_path(self, key: Key) -> bool:
+        """Each load of a web app calls its health path, also one that comes after the proof."""
+        host = self.agent.host(*key)
+        if host is None or host.state != "ready":
+            return False
+        return host.assignment.runtime == WEB and bool(host.restarts.settings.health)
+
+    def _must_load(self, record: ModelRecord) -> bool:
+        """Whether it needs a process for its call, even if it is known to load."""
+        key = record.model, record.version
+        has_sources = runs_code(record.runtime) and any(file.path.endswith(".py") for file in record.files)
+        if has_sources and len(self._with_own_load) < EXTRA_LOADS_MAX:
+            self._with_own_load.add(key)
+        return key in self._with_own_load or key in self._calls.failures
+
     async def _try(self, record: ModelRecord, *, was_worker: bool) -> bool:
         """Run a trial. False: the version was assigned here meanwhile. Raises IdunnoError."""
         host = self.agent.new_host(TrialHost, assignment_of(record))
-        trial = asyncio.create_task(host.run(was_worker=was_worker), name=f"try model {record.model}")
+        self._calls.skip(host.key)  # unless a call follows
+        run = host.run(partial(self._calls.call, record), was_worker=was_worker, must_load=self._must_load(record))
+        trial = asyncio.create_task(run, name=f"try model {record.model}")
         try:
             while not trial.done() and self.agent.host(*host.key) is None:  # that host would wait for the trial
                 await asyncio.wait([trial], timeout=CHECK_S)

@@ -7,32 +7,39 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
+from typing import TypeAlias
 
 from idunno.base.errors import Exhausted, IdunnoError, NoRoom, NotReady
+from idunno.models.signature import Signature
 from idunno.sandbox.host.limits import SizeLimit
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import ModelDied
+from idunno.worker.hosting.runner import ModelDied, Runner
 
 log = logging.getLogger("idunno.worker")
+
+Call: TypeAlias = Callable[[Runner, Signature | None], Awaitable[None]]
 
 
 class TrialHost(ModelHost):
     """A host on which `run` is called instead of `start`. The caller closes it."""
 
-    async def run(self, *, was_worker: bool) -> None:
-        """Raises IdunnoError if the version cannot be set up."""
+    async def run(self, call: Call, *, was_worker: bool, must_load: bool) -> None:
+        """`call` gets its process, if it loads one. `must_load`: even if the load is known to work.
+        Raises IdunnoError if the version cannot be set up."""
         try:
-            await self._try(was_worker=was_worker)
+            await self._try(call, was_worker=was_worker, must_load=must_load)
         except IdunnoError as error:
             if was_worker or not _lacks_room(error):
                 raise
             log.info("no room to try the model", extra={"model": self.assignment.model})
 
-    async def _try(self, *, was_worker: bool) -> None:
+    async def _try(self, call: Call, *, was_worker: bool, must_load: bool) -> None:
         await self._register()
         failure = self._loader.failures.get(self.key)
         has_effects = bool(self.restarts.settings.ports)
-        if self.assignment.has_one_process or self._loader.is_proved(self.key) or (has_effects and not was_worker):
+        is_proved = self._loader.is_proved(self.key) and not must_load
+        if self.assignment.has_one_process or is_proved or (has_effects and not was_worker):
             return
         if was_worker and not self._loader.memory.resident:  # alone, a model may exceed the limit
             await self._loader.reserve(self.key)
@@ -46,6 +53,7 @@ class TrialHost(ModelHost):
             if was_worker:
                 self._measure(runner)
                 self._loader.memory.check_limit(self.key)
+            await call(runner, self.signature)
         self._loader.record_load(self.key, self.processes.load_ms)
 
 

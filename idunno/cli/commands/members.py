@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.base.errors import Conflict, IdunnoError
+from idunno.base.text import some_of
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import NODE, Section, Until, command, settings
 from idunno.cli.common.places import full_path, named_cluster
@@ -93,6 +94,9 @@ def status(check: bool, wait: float | None) -> None:
     result(response, lambda: _status_page(response))
     if (check or wait is not None) and (obstacles := _obstacles(response)):
         raise click.ClickException(f"the check has failed: {obstacles}")
+    if (check or wait is not None) and response.uncalled:
+        by_node = [f"{some_of(models)} on {node}" for node, models in sorted(response.uncalled.items())]
+        note(render.printable(f"the check could not call {'; '.join(by_node)}: see `idunno docs problems`"))
 
 
 def _obstacles(response: StatusResponse) -> str:

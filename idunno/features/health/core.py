@@ -12,7 +12,17 @@ from idunno.coordinator.api import Attention
 from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
 
 REPORTED_KINDS: Final = frozenset(
-    ("model-failing", "model-setup", "drift", "certificate", "system-limit", "gateway", "consensus")
+    (
+        "model-failing",
+        "model-setup",
+        "model-crashes",
+        "model-settings",
+        "drift",
+        "certificate",
+        "system-limit",
+        "gateway",
+        "consensus",
+    )
 ) | {"public-address", "host-name"}
 PER_KIND_MAX: Final = 100
 """The most entries of one kind that a message carries."""
@@ -30,6 +40,25 @@ def failing_model(
     command = f"idunno logs --model {model}"
     level = "now" if is_urgent else "soon"
     return Attention(level, f"{model} fails its requests", why, command, model=model, kind="model-failing")
+
+
+def failing_path(model: str, version: int, failure: str, node: str) -> Attention:
+    """It has the key of `failing_model`, so that one outage is one problem."""
+    why = f"Version {version} on {node}: {failure}. Its process is replaced as soon as a new one passes."
+    command = f"idunno logs --model {model}"
+    return Attention("now", f"{model} fails its health check", why, command, model=model, kind="model-failing")
+
+
+def crashing_model(model: str, node: str) -> Attention:
+    why = f"Its processes on {node} have crashed or were killed several times in the last minutes."
+    command = f"idunno logs --model {model}"
+    return Attention("soon", f"{model} crashes often", why, command, model=model, kind="model-crashes")
+
+
+def outdated_settings(model: str, version: int, error: str, node: str) -> Attention:
+    title = f"{model} runs with earlier settings or secrets"
+    why = sentence(f"version {version} does not load on {node} with the current ones: {error[:ERROR_CHARACTERS_MAX]}")
+    return Attention("soon", title, why, f"idunno config {model}", model=model, kind="model-settings")
 
 
 def failed_setup(model: str, version: int, error: str, node: str) -> Attention:

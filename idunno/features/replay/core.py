@@ -63,6 +63,8 @@ def in_words(replay: Replay) -> str:
         parts = [f"fails {replay.failed} of {rows} that version {replay.against} answered ({', '.join(replay.errors)})"]
     elif replay.rows:
         parts = [f"answers {replay.rows} of {rows}"]
+    elif replay.called:
+        parts = [f"passes {replay.called}, but was not tried on real rows"]
     else:
         parts = [f"was not tried on real rows: {replay.incomplete or f'version {replay.against} has no recent ones'}"]
     for count, what in ((replay.labels_differ, "label"), (replay.outputs_differ, "output")):

@@ -1,7 +1,7 @@
 # Gathers the records of a serving version from all nodes, and replays them on its successor.
 #
-# Rule 1: records stay in memory, go only to nodes, and are used only for the next version of the
-#         same model.
+# Rule 1: records stay in memory, go only to nodes, and are used only for the same model: by its
+#         next version, or by a node that has started.
 # Rule 2: the process that replays is not trusted. Of its responses only counts and known error
 #         types are kept, and of its errors nothing.
 # Rule 3: a strict deploy fails unless the replay has passed. Any other fails only if it answers no
@@ -24,6 +24,7 @@ from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, ports_of
 from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
 from idunno.ipc.replay_page import RING_BYTES, Record
+from idunno.models.hosted.web import WEB
 from idunno.models.signature import Signature
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api import replay as api
@@ -94,7 +95,10 @@ class ReplayService:
                 signature = await StoredSignature(self._node.files, model, serving.version, serving.files).read()
         except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
-        return Replayer(new, serving.version, signature, records, silent)
+        return Replayer(new, serving.version, signature, records, silent, machine.configs.of(model).health)
+
+    async def records_of(self, version: ModelRecord) -> list[Record]:
+        return (await self._gather(version))[0]
 
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
         """The version's records, and the nodes that may have more but did not send them."""
@@ -120,9 +124,7 @@ class ReplayService:
 
     async def _records(self, call: Call[AskRecords]) -> Empty:
         found = [self._ended[call.request].records] if call.request in self._ended else []
-        found += [
-            one.replay.records() for one in self._node.channels if AskRecords(one.model, one.version) == call.request
-        ]
+        found += [_records_in(one) for one in self._node.channels if AskRecords(one.model, one.version) == call.request]
         content = memoryview(msgspec.msgpack.encode(_recent(chain(*found))))
         for at in range(0, len(content), BODY_BYTES_ASSUMED):
             await call.send(content[at : at + BODY_BYTES_ASSUMED])
@@ -148,9 +150,16 @@ class ReplayService:
             if one.newest_s > oldest_s and registry.version(key.model, key.version) is not None
         }
         before = ended.pop(version).records if version in ended else []
-        if channel.model and (records := _recent(chain(channel.replay.records(), before))):
+        if channel.model and (records := _recent(chain(_records_in(channel), before))):
             ended[version] = _Ended(records, sum(len(one.content) for one in records), max(one.at_s for one in records))
         return ended
+
+
+def _records_in(channel: ProcessChannel) -> list[Record]:
+    """An empty one stands for a web app's other requests."""
+    activity = channel.activity
+    others = [Record(activity.last_s, 0, b"")] if activity.last_begun else []
+    return channel.replay.records() + others
 
 
 def _fits(ended: dict[AskRecords, _Ended]) -> bool:
@@ -181,16 +190,27 @@ def _now_s() -> float:
 
 class Replayer:
     """The PendingReplay of `version`. `old`: the serving version's signature. `silent`: the nodes
-    that did not send their records."""
+    that did not send their records. `health`: the path that each load of a web app passes."""
 
     def __init__(
-        self, version: ModelRecord, against: int, old: Signature | None, records: list[Record], silent: list[str]
+        self,
+        version: ModelRecord,
+        against: int,
+        old: Signature | None,
+        records: list[Record],
+        silent: list[str],
+        health: str = "",
     ) -> None:
         self._version, self._old, self._errors = version, old, Counter[str]()
         self._records = [record for record in records if record.rows]
+        self._health = health
+        self._lacks_app_rows = old is not None and old.kind == WEB and not self._records and not (silent and old.route)
         self.has_rows, why = bool(self._records), ""
         if silent:
             why = f"{', '.join(silent)} did not send the rows of version {against}"
+        elif records and self._lacks_app_rows:
+            how = f"name a path to call with `idunno config {version.model} --health PATH`"
+            why = f"the requests of version {against} cannot be replayed; {how}"
         elif records:
             why = f"those of version {against} are too large or too irregular to record"
         elif old is not None and old.streams:
@@ -244,6 +264,8 @@ class Replayer:
             errors=[kind for kind, _ in (+self._errors).most_common(ERRORS_SHOWN)],
             inputs=_shortened(input_changes(self._old, new)) if self._old and new else "",
         )
+        if self._lacks_app_rows and (called := self._called_instead(new)):
+            result = replace(result, incomplete="", called=_shortened(called))
         if self._errors[SANDBOX] and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
         if self._version.strict and not result.passed:
@@ -251,6 +273,14 @@ class Replayer:
         if self._version.must_answer and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}{ANSWERS_NONE}")
         return api.encode(result)
+
+    def _called_instead(self, new: Signature | None) -> str:
+        """What the new version of a web app has passed while it was loaded; "": nothing."""
+        if new is None or new.kind != WEB:
+            return ""
+        if self._health:
+            return f"its health path {self._health}"
+        return "its example" if new.example or self._version.has_example else ""
 
 
 def _shortened(text: str) -> str:

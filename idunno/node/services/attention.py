@@ -38,6 +38,8 @@ KINDS: Final = {
     "model-failing": ("models fail their requests", "idunno top"),
     "model-unready": ("models could not be set up", "idunno models"),
     "model-setup": ("setups of models fail on single machines", "idunno models"),
+    "model-crashes": ("models crash often", "idunno top"),
+    "model-settings": ("models run with earlier settings", "idunno models"),
     "model-workers": ("models have too few workers", "idunno models"),
     "public-address": ("apps have a public address that refuses all requests", "idunno models"),
     "host-name": ("host names do not lead to their apps", "idunno config --help"),

@@ -200,6 +200,7 @@ class StatusService:
             response.mismatched,
             response.unsettled or (),
             response.attention,
+            response.uncalled,
         )
 
     def _leader_view(self, *, errors: bool) -> LeaderView:
@@ -271,6 +272,7 @@ class StatusService:
             http_warnings=self._http_warnings(),
             reported=[*reported, *lacking_workers(machine.registry.models(), reported)],
             awaited=list(self._health.awaited()),
+            uncalled=self._health.uncalled(),
             broken=list(broken_applications(machine)),
             schedules=schedules,
         )

@@ -43,6 +43,7 @@ class LeaderView(msgspec.Struct, frozen=True):
     mismatched: Mapping[str, list[str]] = msgspec.field(default_factory=dict)  # as in StatusResponse
     unsettled: Sequence[str] = ()  # as in StatusResponse
     problems: Sequence[Attention] | None = None  # its list, if another node has fetched this view
+    uncalled: Mapping[str, list[str]] = msgspec.field(default_factory=dict)  # as in StatusResponse
 
 
 class StatusInputs(msgspec.Struct, frozen=True):
@@ -77,6 +78,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     http_warnings: Sequence[str] = ()
     reported: Sequence[Attention] = ()  # the problems that single nodes know (features/health/)
     awaited: Sequence[str] = ()  # the reports and loads that are outstanding
+    uncalled: Mapping[str, list[str]] = msgspec.field(default_factory=dict)  # as in StatusResponse
 
 
 def members(
@@ -195,6 +197,7 @@ def status(seen: StatusInputs, *, every_problem: bool = False) -> StatusResponse
         loop_late=seen.loop_late,
         streams=list(seen.streams),
         unsettled=list(dict.fromkeys([*disorder, *_lateness(seen), *seen.awaited, *extra.unsettled])),
+        uncalled={**extra.uncalled, **seen.uncalled},
     )
     since = {record.name: state_since_ms(record, seen.view.get(record.node)) / 1000 for record in seen.roster}
     entries = attention(response, rows, seen, since)

@@ -77,6 +77,11 @@ def sample_rows(signature: Signature) -> Iterator[Group]:
         yield generator.rows(policy.size or (2 if policy.is_batched else 1), scale=0.5)
 
 
+def first_rows(signature: Signature) -> Iterator[Group]:
+    """The rows with which `check_synthetic` begins, in each of their forms."""
+    return (generator.rows(signature.batching.size or 1) for generator in _generators(signature))
+
+
 def without_check(
     signature: Signature, reason: Reason = Reason.OTHER, detail: str = "no synthetic rows were tried"
 ) -> BatchPolicy:

@@ -43,6 +43,7 @@ class OpenCall:
     dropped: int = 0  # the number of earlier events
     ending: Ending | None = None
     expires_s: float = math.inf
+    fingerprint: int = 0  # of its request, for the health of the process
 
     @property
     def is_between_events(self) -> bool:

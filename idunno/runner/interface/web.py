@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
@@ -10,6 +10,7 @@ from idunno.models.hosted.web import WebRequest
 
 if TYPE_CHECKING:
     import asyncio
+    from concurrent.futures import Future
 
 Message: TypeAlias = Mapping[str, Any]
 """An event of ASGI."""
@@ -25,6 +26,7 @@ class WebApp(Protocol):
     """It has the app's code."""
     threads: int
     """For its handlers."""
+    is_closed: bool
 
     def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
         """Call it in `loop`, with the context variables that the app's start has set."""
@@ -35,6 +37,15 @@ class WebApp(Protocol):
 
         An exception of the app is printed. Before its response has begun, it becomes a 500. In the
         middle of one, it raises ModelFailed."""
+
+    def begin(self, work: Coroutine[Any, Any, int]) -> Future[int]:
+        """Run `work` in `loop`, from another thread."""
+
+    async def status_of(self, request: WebRequest, body: bytes) -> int:
+        """Run a request of idunno's own, in `loop`. A response that breaks off counts as 500."""
+
+    def error_since(self, time_s: float) -> str:
+        """The last exception of a handler, with its type; "" if none is known since this time."""
 
     def close(self) -> None:
         """Run the app's shutdown handlers, for a few seconds at most. Not in `loop`."""

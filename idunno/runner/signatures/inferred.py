@@ -67,7 +67,7 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
     elif not signature.batching.is_decided:
         signature = signature.with_batching(synthetic.without_check(signature))
     if may_try and takes_raw(signature) and predictor.try_empty:
-        trial.try_empty_row(signature)
+        signature = replace(signature, answers_synthetic=trial.try_empty_row(signature))
     return validate_labels(signature)
 
 
@@ -125,7 +125,8 @@ class _Trial:
             )
         fixed = all(None not in spec.row_shape for spec in declared.inputs)
         specs = tuple(spec_of(name or declared.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
-        found = replace(declared, outputs=specs or declared.outputs)
+        answers = bool(seen) and not policy.is_untried
+        found = replace(declared, outputs=specs or declared.outputs, answers_synthetic=answers)
         return synthetic.with_verdict(found, replace(policy, axes=found.batching.axes))
 
     def _with_named_arrays(self, declared: Signature) -> Signature:
@@ -141,30 +142,26 @@ class _Trial:
             return replace(declared, outputs=tuple(specs))
         return declared
 
-    def try_empty_row(self, signature: Signature) -> None:
-        """Look for bugs by passing an empty object, an empty file or a grey image."""
+    def try_empty_row(self, signature: Signature) -> bool:
+        """Look for bugs by passing an empty row. Returns whether the model answers it."""
         spec = signature.inputs[0]
-        failure = self._failure_with(
-            {} if spec.type == JSON else _grey_image() if spec.meaning == IMAGE else b"", signature
-        )
+        failure = self._failure_with(empty_row(signature), signature)
         if failure is None:
-            return
+            return True
         # The fields of a row may become attributes, as in `itertuples`. Then a row with that field
         # gets further.
         field = failure.__cause__.name if spec.type == JSON and isinstance(failure.__cause__, AttributeError) else None
-        if field is None or str(self._failure_with({field: 0}, signature)) == str(failure):
+        if field is None or str(self._failure_with(_group_of({field: 0}, signature), signature)) == str(failure):
             self._refuse_bugs([failure], signature)
+        return False
 
     def _call(self, rows: Group, signature: Signature) -> Columns:
         with self.setup.watchdog():
             return call_raw(self.model, rows, CallContext(signature, signature.batching))
 
-    def _failure_with(self, row: object, signature: Signature) -> BatchRejected | None:
-        rows: Any = np.fromiter([row], object, 1)
-        if isinstance(row, dict) and takes_frame(signature):
-            rows = Frame({name: np.array([cell]) for name, cell in row.items()}, 1)
+    def _failure_with(self, rows: Group, signature: Signature) -> BatchRejected | None:
         try:
-            self._call(Group([0], {signature.inputs[0].name: rows}, {}), signature)
+            self._call(rows, signature)
         except BatchRejected as error:
             return error
         return None
@@ -187,6 +184,21 @@ class _Trial:
         if bug is not None:
             print_traceback(bug)
             raise ModelFailed(f"its code has a bug: {code_errors.reason(bug, folder)}") from bug
+
+
+def empty_row(signature: Signature) -> Group:
+    """An empty object, an empty file or a grey image, for a model that takes raw rows."""
+    spec = signature.inputs[0]
+    if spec.type == JSON:
+        return _group_of({}, signature)
+    return _group_of(_grey_image() if spec.meaning == IMAGE else b"", signature)
+
+
+def _group_of(row: object, signature: Signature) -> Group:
+    rows: Any = np.fromiter([row], object, 1)
+    if isinstance(row, dict) and takes_frame(signature):
+        rows = Frame({name: np.array([cell]) for name, cell in row.items()}, 1)
+    return Group([0], {signature.inputs[0].name: rows}, {})
 
 
 def _grey_image() -> bytes:

@@ -32,6 +32,8 @@ from idunno.ipc.packets import Bytes, Ended, Packet, Packets
 from idunno.models.hosted.web import REQUESTS_MAX, Headers, is_declared, is_row, output_of
 from idunno.models.signature import call_timeout_s
 from idunno.models.timeouts import how_to_raise
+from idunno.runner.health.streaks import Streaks
+from idunno.runner.health.web_requests import WebWatch
 from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
 from idunno.runner.web.app_threads import AppThreads
@@ -52,7 +54,9 @@ _NO_EVENT: Final = WebEvent()
 class WebServer:
     """To the runner's thread it is a channel that carries only batches of rows."""
 
-    def __init__(self, app: WebApp, packets: Packets, activity: Activity, context: CallContext) -> None:
+    def __init__(
+        self, app: WebApp, packets: Packets, activity: Activity, context: CallContext, streaks: Streaks
+    ) -> None:
         self._app, self._loop, self._packets, self._activity, self._context = app, app.loop, packets, activity, context
         self._timeout_s = call_timeout_s(context.signature)
         self._outbox: Outbox[bytes] = Outbox(packets.try_send, 4 * REQUESTS_MAX)
@@ -62,6 +66,7 @@ class WebServer:
         self._has_batch, self._wake = os.pipe()
         self._is_ticking, self._hung = False, 0
         self._threads = AppThreads(str(app.folder))
+        self._watch = WebWatch(streaks, app, context.signature)
         self._tick_s = self._cpu_s = 0.0  # the clocks at the last tick
         self._ended_s: list[float] = []  # the durations of requests since then
         self._progress_s = self._stacks_due_s = 0.0
@@ -70,6 +75,10 @@ class WebServer:
         app.call_soon(self._loop.add_reader, packets.fileno(), self._on_readable)
 
     # -- in the runner's thread --------------------------------------------------------------------
+
+    @property
+    def has_requests(self) -> bool:
+        return bool(self._running)
 
     def fileno(self) -> int:
         return self._has_batch
@@ -128,8 +137,10 @@ class WebServer:
         self._activity.on_web_request(step, now_s)
         try:
             await self._app.serve(call.request, call.receive, call.send)
+            self._watch.saw(call.request, call.body, call.status, now_s)
         except ModelFailed as error:
             call.error = error
+            self._watch.saw(call.request, call.body, 500, now_s)
         finally:
             self._running.discard(call)
             self._ended_s.append(min(time.monotonic() - opened_s, self._timeout_s))

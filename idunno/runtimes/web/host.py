@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
+import time
 import traceback
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import copy_context
 from importlib import import_module
 from pathlib import Path
@@ -19,8 +21,10 @@ from idunno.models.hosted.web import SHUTDOWN_S, WSGI_THREADS, WebRequest
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 from idunno.runtimes.web.prefixes import PREFIX
+from idunno.runtimes.web.responses import collect
 
 T = TypeVar("T")
+ERROR_CHARACTERS_MAX: Final = 400
 _FAILURE: Final = b"Internal Server Error"
 _FAILURE_HEADERS: Final = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(_FAILURE))]
 
@@ -41,7 +45,9 @@ class Host:
         self._context = copy_context()
         self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)
-        self._is_closed, self._stopped = False, asyncio.Event()
+        self.is_closed, self._stopped = False, asyncio.Event()
+        self._error, self._error_s = "", 0.0
+        _report_caught_errors(self._note_error)
 
     async def run(self, started: Future[Host]) -> None:
         """Returns after `close`. anyio keeps its threads as long as this task runs."""
@@ -58,12 +64,15 @@ class Host:
 
     def wait(self, work: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Run `work` in the app's loop, from another thread."""
-        return self._context.copy().run(asyncio.run_coroutine_threadsafe, work, self.loop).result(timeout_s)
+        return self.begin(work).result(timeout_s)
+
+    def begin(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        return self._context.copy().run(asyncio.run_coroutine_threadsafe, work, self.loop)
 
     def close(self) -> None:
-        if self._is_closed:
+        if self.is_closed:
             return
-        self._is_closed = True
+        self.is_closed = True
         try:
             self.wait(self._lifespan.stop(), SHUTDOWN_S)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the process ends all the same
@@ -81,12 +90,28 @@ class Host:
         try:
             await self._asgi(self._scope(request), receive, watched)
         except (Exception, SystemExit) as error:
+            self._note_error()
             self._tracebacks.show(error)
             if last is not None and (last["type"] == "http.response.start" or last.get("more_body")):
                 raise ModelFailed(f"the app raised {type(error).__name__} in the middle of its response") from error
         if last is None:
             await send({"type": "http.response.start", "status": 500, "headers": _FAILURE_HEADERS})
             await send({"type": "http.response.body", "body": _FAILURE})
+
+    async def status_of(self, request: WebRequest, body: bytes) -> int:
+        try:
+            return (await collect(self, request, body)).status
+        except ModelFailed:
+            return 500
+
+    def error_since(self, time_s: float) -> str:
+        return self._error if self._error_s >= time_s else ""
+
+    def _note_error(self, *sender: object, **details: object) -> None:
+        """Keep the exception that is being handled. The arguments are those of a signal."""
+        if (error := sys.exception()) is not None:
+            self._error = "".join(traceback.format_exception_only(error))[:ERROR_CHARACTERS_MAX]
+            self._error_s = time.monotonic()
 
     def _scope(self, request: WebRequest) -> dict[str, Any]:
         path = unquote(request.path)
@@ -147,6 +172,14 @@ class Lifespan:
 def is_asgi(app: Any) -> bool:
     is_async = inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__)
     return is_async or "receive" in inspect.signature(app).parameters
+
+
+def _report_caught_errors(receiver: Callable[..., None]) -> None:
+    """Flask and Django turn an exception into a response themselves, and only send a signal."""
+    for name in ("flask.signals", "django.core.signals"):
+        if name in sys.modules:
+            with suppress(RuntimeError):  # an old Flask without blinker
+                sys.modules[name].got_request_exception.connect(receiver)
 
 
 def _limit_threads(threads: int) -> None:

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import time
-from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgspec
 
 from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
-from idunno.models.hosted.web import BODY_BYTES_MAX, WebRequest, path_and_query, value_of
+from idunno.models.hosted.web import WebRequest, path_and_query
 from idunno.models.kinds.interface import RowsRejected
-from idunno.runner.interface.web import Message
 from idunno.runtimes.web.host import Host
+from idunno.runtimes.web.responses import Response, collect
 
 ROWS_AT_ONCE: Final = 8
 """So that an app which waits for a database is kept busy, and its pool has room for requests."""
@@ -22,44 +21,12 @@ REUSE_S: Final = 1.0
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
-@dataclass(slots=True)
-class Response:
-    status: int = 0
-    headers: dict[bytes, bytes] = field(default_factory=dict)
-    body: bytearray = field(default_factory=bytearray)
-
-    def value(self) -> Any:
-        return value_of(self.headers, self.body)
-
-
 async def fetch(host: Host, method: str, target: str, body: bytes = b"") -> Response:
-    """Raises ModelFailed if the response breaks off, or is too large."""
-    response, is_over = Response(), asyncio.Event()
-    unread: list[Message] = [{"type": "http.request", "body": body, "more_body": False}]
-
-    async def receive() -> Message:
-        if unread:
-            return unread.pop()
-        await is_over.wait()
-        return {"type": "http.disconnect"}
-
-    async def send(message: Message) -> None:
-        if message["type"] == "http.response.start":
-            response.status, response.headers = message["status"], dict(message.get("headers", ()))
-            return
-        response.body += message.get("body", b"")
-        if len(response.body) > BODY_BYTES_MAX:
-            raise ModelFailed(f"the response for one row has more than {BODY_BYTES_MAX >> 20} MiB")
-        if not message.get("more_body"):
-            is_over.set()
-
+    """Raises ModelFailed as `collect` does."""
     path, query = path_and_query(target)
     headers = [(b"host", b"localhost"), (b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
     request = WebRequest(method, path, query, headers, client=("0.0.0.0", 0), server=("localhost", 80))
-    await host.serve(request, receive, send)
-    if not is_over.is_set():
-        raise ModelFailed("the app did not finish its response")
-    return response
+    return await collect(host, request, body)
 
 
 class Route:

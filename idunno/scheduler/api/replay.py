@@ -18,6 +18,7 @@ class Replay(msgspec.Struct, AsDataclass, frozen=True):
     outputs_differ: int = 0  # counts only rows without a label
     inputs: str = ""  # how the signature's inputs have changed
     incomplete: str = ""  # why rows that exist, or may exist, were not replayed
+    called: str = ""  # of a web app without rows: what it has passed instead, such as its health path
 
     @property
     def passed(self) -> bool:

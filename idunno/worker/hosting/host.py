@@ -184,9 +184,9 @@ class ModelHost:
         except TimeoutError:
             raise NotReady(wait_reason(self.state, self.key, self._loader.memory, self._files)) from None
 
-    async def prove(self) -> bool:
+    async def prove(self, *, must_load: bool = False) -> bool:
         """Whether the version is known to load here, after a load if one is needed."""
-        if self.state in ("asleep", "waking") and not self._loader.is_proved(self.key):
+        if self.state in ("asleep", "waking") and (must_load or not self._loader.is_proved(self.key)):
             await asyncio.wait([self._tasks.begin_once("wake", self._wake)])  # the supervisor handles a failure
         return self.is_serving
 
@@ -196,6 +196,10 @@ class ModelHost:
             await self._tasks.join("replace", self.restarts.replace_now)
         else:
             await self._tasks.join("wake", self._wake)
+
+    async def heal(self, sick: Runner) -> None:
+        """Replace one process. Raises IdunnoError."""
+        await self._tasks.join("heal", partial(self.restarts.replace_sick, sick))
 
     async def acquire(self) -> Runner:
         """A process with the model loaded, for one task that keeps the model `awake`. The caller
@@ -305,7 +309,7 @@ class ModelHost:
             self._on_change(self)
 
     def _on_task_failed(self, name: str, error: BaseException) -> None:
-        if not isinstance(error, IdunnoError if name == "replace" else NotReady):  # its waiters get these
+        if not isinstance(error, IdunnoError if name in ("replace", "heal") else NotReady):  # its waiters get these
             log.critical("model host failed", extra={"model": self.assignment.model}, exc_info=error)
             if name == "supervise" and "failed" in TRANSITIONS[self.state]:  # else the deploy would wait forever
                 self.error = f"idunno itself failed: {type(error).__name__}: {error}"

@@ -202,4 +202,5 @@ def _with_settings(request: Load, settings: ProcessSettings) -> Load:
         secrets=dict(settings.secrets),
         name_secrets=dict(settings.name_secrets),
         variables=dict(settings.variables),
+        health=settings.health,
     )

@@ -28,6 +28,7 @@ from idunno.base.os_errors import reason
 from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
 from idunno.ipc import control
+from idunno.ipc.activity import Symptom
 from idunno.ipc.control import (
     SOURCES_MAX,
     Answer,
@@ -116,9 +117,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar(
-    "A", Ready, Loaded, Surveyed, RowCount, TaskResult, Inspected, LogOpened, Sampled, Direction, Answered, Replayed
-)
+A = TypeVar("A", bound=Response)
 
 
 class ChildFactory:
@@ -340,6 +339,16 @@ class ChildRunner:
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         return await self._call(Replay(record), Replayed, "replay rows", timeout_s)
 
+    async def self_test(self, *, timeout_s: float) -> bool:
+        return (await self._call(control.SelfTest(), control.SelfTested, "answer a test row", timeout_s)).is_called
+
+    def symptoms(self) -> list[Symptom]:
+        return [] if self._channel is None else self._channel.activity.symptoms()
+
+    def note(self, line: str) -> None:
+        if self._lines.on_lines is not None:
+            self._lines.on_lines([one_line(line, characters_max=1000)])
+
     async def close(self) -> None:
         if self._channel is not None:
             await self._channels.withdraw(self._channel)
@@ -375,8 +384,7 @@ class ChildRunner:
     def _kill_with_stack(self) -> None:
         """Let the process print where it hangs, for its log. The signal then ends it."""
         self._lines.is_frozen = True
-        if self._lines.on_lines is not None:
-            self._lines.on_lines(["idunno ends this process at its timeout. It was here:"])
+        self.note("idunno ends this process at its timeout. It was here:")
         if not self._exited.is_set():
             with suppress(ProcessLookupError):
                 os.kill(self.pid, STACK_SIGNAL)

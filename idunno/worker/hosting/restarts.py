@@ -64,7 +64,7 @@ class Restarts:
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
         self._changed, self._turn = asyncio.Event(), asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
-        self._is_closed = False
+        self._is_closed = self._is_healing = False
 
     @property
     def is_replacing(self) -> bool:
@@ -74,7 +74,7 @@ class Restarts:
     def error(self) -> str:
         """Why the model does not load with the current values; "" if that is not known."""
         revision, error = self._failure
-        return error if revision == self._source.revision(self._key) else ""
+        return error if error and revision == self._source.revision(self._key) else ""
 
     @property
     def is_pending(self) -> bool:
@@ -91,6 +91,9 @@ class Restarts:
 
     async def load(self, load: Callable[[ProcessSettings], Awaitable[Runner]], *, may_fall_back: bool) -> Runner:
         """A process that `load` has started with the settings."""
+        if self._is_healing and self.error and self._source.allows(self._key, self.settings):
+            used = self._working
+            return self._adopt(await load(used.settings), used)
         revision = self._source.revision(self._key)
         try:
             used = await self._source.read(self._assignment)
@@ -102,9 +105,7 @@ class Restarts:
                 raise
             used, self._failure = self._working, (revision, str(error))
             runner = await load(used.settings)
-        self._revisions[runner] = used
-        self.check()
-        return runner
+        return self._adopt(runner, used)
 
     def forget(self, runner: Runner) -> None:
         self._revisions.pop(runner, None)
@@ -127,9 +128,28 @@ class Restarts:
                 except IdunnoError as error:
                     raise ModelFailed(f"{error}; the old processes keep serving" if old.alive else str(error)) from None
 
+    async def replace_sick(self, old: Runner) -> None:
+        """Replace one process, also while the current settings do not load. Raises IdunnoError."""
+        async with self._turn:
+            if self._is_closed or old not in self._revisions:
+                return
+            self._is_healing = True
+            try:
+                await self._replace(old)
+            except IdunnoError:
+                self._changed.set()  # the earlier settings have failed, so the current ones may work by now
+                raise
+            finally:
+                self._is_healing = False
+
     async def close(self) -> None:
         self._is_closed = True
         await tasks.end(self._task)
+
+    def _adopt(self, runner: Runner, used: Revision) -> Runner:
+        self._revisions[runner] = used
+        self.check()
+        return runner
 
     def _outdated(self) -> Runner | None:
         revision = self._source.revision(self._key)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from idunno.base.errors import ModelFailed
+from idunno.ipc.activity import Symptom
 from idunno.ipc.control import (
     Answered,
     Continue,
@@ -128,6 +129,18 @@ class Runner(Protocol):
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         """Run rows that another version has answered."""
+        ...
+
+    async def self_test(self, *, timeout_s: float) -> bool:
+        """Call the model with rows that are no user's. False: there is nothing to call."""
+        ...
+
+    def symptoms(self) -> list[Symptom]:
+        """What the process reports about its health."""
+        ...
+
+    def note(self, line: str) -> None:
+        """Add a line about this process to the model's log."""
         ...
 
     async def close(self) -> None:

@@ -19,6 +19,7 @@ import msgspec
 from idunno.base.disk import Disk
 from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
+from idunno.ipc.activity import Symptom
 from idunno.ipc.control import (
     Continue,
     Count,
@@ -102,6 +103,12 @@ class SimRunner:
         if weights.startswith(SLOWER):
             self._slowdown = int(weights.removeprefix(SLOWER))
         return Loaded("line -> number")
+
+    async def self_test(self, *, timeout_s: float) -> bool:
+        return True
+
+    def symptoms(self) -> list[Symptom]:
+        return []
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         raise AssertionError("these models have no contract")

@@ -57,7 +57,7 @@ class SimChannel:
     """
 
     signature = None
-    activity = SimpleNamespace(has_mismatch=False)
+    activity = SimpleNamespace(has_mismatch=False, last_begun=0)
     replay = SimpleNamespace(records=list)
 
     def __init__(

@@ -73,6 +73,14 @@ class HealthExchange:
                 report = self._reports.get((member.node, member.boot)) if self.is_complete else None
                 yield from [f"{member.name} has not reported its health yet"] if report is None else report.awaited
 
+    def uncalled(self) -> dict[str, list[str]]:
+        """By node, the models that it has passed without a call. Only the leader knows all."""
+        found = {self._own.name: self._own.current().uncalled}
+        for member in self._node.members() if self.is_complete else ():
+            if (report := self._reports.get((member.node, member.boot))) is not None:
+                found[member.name] = report.uncalled
+        return {node: models for node, models in found.items() if models}
+
     async def _run(self, tasks: Tasks, drift: DriftTracker | None) -> None:
         while True:
             await self._own.refresh()

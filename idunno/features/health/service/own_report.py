@@ -13,6 +13,7 @@ from idunno.features.health import core
 from idunno.gateway.inference.core.health import FailingVersion
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.scheduler.state.printed_lines import without_lines
+from idunno.worker.health.healer import Healer
 from idunno.worker.proofs import Proofs
 
 if TYPE_CHECKING:
@@ -27,16 +28,23 @@ class Report(msgspec.Struct, frozen=True):
 
     problems: list[Attention] = []
     awaited: list[str] = []  # what it has yet to do before it is known to work
+    uncalled: list[str] = []  # the models that it has passed without a call; at most PER_KIND_MAX
 
 
 class OwnReport:
     """The source of this node's reports. `gateway` is None on a node without one."""
 
     def __init__(
-        self, name: str, platform: Platform, driver: RaftDriver, proofs: Proofs, gateway: GatewaySupervisor | None
+        self,
+        name: str,
+        platform: Platform,
+        driver: RaftDriver,
+        proofs: Proofs,
+        healer: Healer,
+        gateway: GatewaySupervisor | None,
     ) -> None:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
-        self._driver = driver
+        self._driver, self._healer = driver, healer
         self._failing: list[FailingVersion] = []
         self.address_problems: Callable[[], list[Attention]] = list
         self._certificate: list[Attention] = []
@@ -64,6 +72,9 @@ class OwnReport:
                 for one in self._failing
             ),
             *(core.failed_setup(*key, without_lines(failure.error), name) for key, failure in failures.items()),
+            *(core.failing_path(*key, failure, name) for key, failure in self._healer.failing_paths()),
+            *(core.crashing_model(model, name) for model in self._healer.crashing()),
+            *(core.outdated_settings(*key, error, name) for key, error in self._healer.outdated()),
             *self._certificate,
             *self.address_problems(),
         ]
@@ -79,4 +90,5 @@ class OwnReport:
             awaited.append(f"{name} has not caught up with the cluster yet")
         elif unproved:
             awaited.append(f"{name} has yet to load {some_of(sorted({model for model, _ in unproved}))}")
-        return Report(core.merged(problems), awaited)
+        uncalled = sorted({model for model, _ in self._proofs.uncalled()})
+        return Report(core.merged(problems), awaited, uncalled[: core.PER_KIND_MAX])

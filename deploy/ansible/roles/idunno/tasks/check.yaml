@@ -11,6 +11,11 @@
   changed_when: false
   failed_when: false
 
+- name: Name the models that the check could not call
+  ansible.builtin.debug:
+    msg: "{{ idunno_check.stderr_lines | select('search', 'could not call') | list }}"
+  when: "'could not call' in idunno_check.stderr | default('')"
+
 - name: Stop with the reason
   when: idunno_check.rc != 0
   block:

@@ -1,0 +1,1 @@
+"""What a worker does about the health of its processes (decision 84)."""

@@ -1,0 +1,29 @@
+"""A node that has started calls a version without rows of its own with those of other nodes."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from idunno.base.errors import ModelFailed
+from idunno.ipc.control import Replayed
+from idunno.ipc.replay_page import Record
+from idunno.models.signature import Signature
+from idunno.worker.health import first_calls
+
+
+@pytest.mark.parametrize(
+    ("outcome", "ports", "failures", "uncalled"),
+    [
+        (Replayed({}), (), 0, 0),
+        (Replayed({"ValueError": 1}), (), 1, 0),
+        (ModelFailed("Ann"), (), 1, 0),
+        (Replayed({}), (443,), 0, 1),
+    ],
+)
+async def test_rows_without_effects_are_replayed_and_never_quoted(outcome, ports, failures, uncalled, monkeypatch):
+    monkeypatch.setattr(first_calls, "ports_of", lambda record: ports)
+    calls = first_calls.FirstCalls(AsyncMock(return_value=[Record(1, 1, b"Ann")]))
+    runner = Mock(self_test=AsyncMock(return_value=False), replay=AsyncMock(side_effect=[outcome]))
+    await calls.call(Mock(model="m", version=1), runner, Signature("python", (), ()))
+    assert (len(calls.failures), len(calls.uncalled())) == (failures, uncalled)
+    assert "Ann" not in str(calls.failures)
