@@ -116,6 +116,13 @@ class StatusService:
         entries = status(self._seen(view, streams), every_problem=True).attention
         return Problems(entries, view is not None and not view.recovering and self._health.is_complete)
 
+    def may_serve(self, model: str) -> bool:
+        """False while no worker has set the model up, or a started node has models to load."""
+        record = self._node.machine.registry.find(model)
+        if record is None or record.unloaded_by:
+            return True
+        return any(worker.state == "ready" for worker in record.workers) and not any(self._health.awaited())
+
     def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
         roster, driver = self._node.machine.roster.nodes(), self._node.driver

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Callable, Set
 from typing import Final
 
 import msgspec
@@ -36,12 +36,19 @@ class Situation:
     ) -> None:
         self.problems = {one.key: one for one in problems}
         self.is_complete = is_complete
+        self.may_serve: Callable[[str], bool] = lambda model: True
         self.away = {one.name for one in members if one.state in ("failed", "stopped")}
         # A node without a boot number has not been heard since the cluster started.
         self._crashed = {one.name: one.node for one in members if one.state == "failed" and one.boot >= 0}
         self.quorum_wait_s = 2 * OPEN_S if voters & set(self._crashed.values()) else RESTART_S
         recent = {one.name for one in members if now_ms - one.since_ms < RESTART_S * 1000}
         self._restarting = (recent & self.away).difference(self._crashed)
+
+    def is_over(self, unlisted: Event) -> bool:
+        """Whether a problem has ended, and is not merely unknown, as after a gateway's restart."""
+        if unlisted.kind == "model-failing" and not self.may_serve(unlisted.subject):
+            return False
+        return self.is_complete and unlisted.node not in self.away
 
     def wait_s(self, problem: Attention) -> int:
         """How long the problem must be listed before it opens."""
@@ -87,7 +94,7 @@ class Damper(msgspec.Struct):
                     del self.timers[key]
                 elif timer.quiet_s > CLOSE_S:
                     timer.listed_s = timer.wait_s = 0
-            elif seen.is_complete and old.node not in seen.away:
+            elif seen.is_over(old):
                 timer.absent_s += 1
                 if timer.absent_s >= timer.close_s:
                     unsent.append(replace(opened.pop(key), state="closed", time=time))

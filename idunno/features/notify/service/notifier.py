@@ -72,6 +72,7 @@ class Notifier:
             problems, is_complete = await self._statuses.problems() if self._node.driver.is_leader else ([], False)
             voters = {one.node for one in self._known.members() if one.voter}
             self._situation = Situation(self._node.members(), voters, problems, is_complete, self._node.now_ms())
+            self._situation.may_serve = self._statuses.may_serve
         if (content := msgspec.json.encode(saved)) != self._written:
             await self._node.disk.replace(FILE, content, mode=0o600)
             self._written = content

@@ -50,6 +50,12 @@ def test_nothing_closes_for_lack_of_knowledge():
     assert states((10, seen(replace(DEAD, node="n2"))), (100, seen(members=[STOPPED]))) == ["open"]
 
 
+def test_a_failing_model_gets_no_all_clear_while_it_does_not_load():
+    unloadable = seen()
+    unloadable.may_serve = lambda model: False
+    assert states((10, seen(DEAD)), (100, unloadable)) == ["open"]
+
+
 def test_a_problem_is_sent_again_only_when_it_becomes_urgent():
     soon = replace(DEAD, level="soon")
     phases = [(10, seen(one)) for one in (soon, replace(soon, title="other"), DEAD, soon, DEAD)]
