@@ -41,7 +41,7 @@ class Site:
         self.set_time(0.0, "")
 
     def forget_heads(self) -> None:
-        """Route the next requests anew, also on open connections."""
+        """Route the next requests again, also on open connections."""
         self.heads.clear()
         self.siblings.clear()
 

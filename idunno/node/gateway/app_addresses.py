@@ -63,7 +63,7 @@ class AppAddresses:
             model = address.protocol.removeprefix(WEB_APP)
             if address.public and (why := why_not_public(self._route_of(model), address.public)):
                 what = f"{address.protocol}@{shown} of {self._node} is public for an app of {address.public}"
-                yield model, f"{what}, but {why}: deploy the app as that user, or change `http` in node.toml"
+                yield model, f"{what}, but {why}: deploy it as {address.public}, or change `http` in node.toml"
 
 
 def _dead_address(model: str, why: str) -> Attention:

@@ -1,23 +1,7 @@
 # Which requests a client may send again when an answer was lost: each method says it.
 from __future__ import annotations
 
-import importlib
-import pkgutil
-from typing import Any
-
-import idunno
-from idunno.wire.calls import Method, Role
-
-
-def _methods() -> list[Method[Any, Any]]:
-    """All that somebody else than a node may call."""
-    found: dict[str, Method[Any, Any]] = {}
-    for module in pkgutil.walk_packages(idunno.__path__, "idunno."):
-        if {"api", "messages"} & set(module.name.split(".")) or module.name.endswith("_api"):
-            values = vars(importlib.import_module(module.name)).values()
-            found |= {value.name: value for value in values if isinstance(value, Method)}
-    return [method for _, method in sorted(found.items()) if method.access is not Role.NODE]
-
+from tests.unit.rpcs import public_methods
 
 REPEATED = {
     "job": {"job.submit", "job.submit-request"},
@@ -48,7 +32,7 @@ REPEATED = {
 
 
 def test_what_changes_something_is_repeated_by_its_id() -> None:
-    changing = {method.name: method for method in _methods() if method.changes}
+    changing = {method.name: method for method in public_methods() if method.changes}
     for field, names in REPEATED.items():
         for name in names:
             assert changing[name].known_by == field
@@ -57,6 +41,6 @@ def test_what_changes_something_is_repeated_by_its_id() -> None:
 
 def test_a_method_whose_request_has_an_id_says_so() -> None:
     """A new method that forgets it would fail at the first lost answer."""
-    for method in _methods():
+    for method in public_methods():
         if method.changes and {"request", "put", "job"} & set(method.request.__struct_fields__):
             assert method.known_by, f"{method.name}: say `known_by`"

@@ -21,6 +21,7 @@ from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import ACTIONS
 from idunno.wire.local_user import local_actor
 from tests.support.state_machine import ADMIN, N1, World, key, user
+from tests.unit.rpcs import public_methods
 
 
 class Node:
@@ -92,6 +93,26 @@ async def test_limited_key_makes_only_the_calls_of_its_actions(method, fields, p
         with nullcontext() if grant in passes_with else pytest.raises(PermissionDenied):
             node.peers[-1].gate(method, SimpleNamespace(**fields))
     assert node.peers[0].actor == Actor("boss@k", Role.USER, "k")
+
+
+OPEN_TO_LIMITED_KEYS = """
+accuracy.metrics accuracy.score accuracy.segment accuracy.segments application.ls batch.add-file batch.cancel
+batch.create batch.delete-file batch.get batch.get-file batch.ls batch.ls-files block.read block.write file.abort
+file.begin file.commit file.delete file.put-small file.stat job.get job.ls job.outputs job.pipeline job.submit
+job.submit-request job.submit-request-with-options job.submit-with-options model.accuracy model.get
+"""
+
+
+async def test_every_other_call_is_closed_to_a_limited_key() -> None:
+    node = Node()
+    node.world.do(c.AddKey(key("k", "boss", allow=ACTIONS, models=("*",)), user("boss", "admin", 62)), ADMIN)
+    closed = [method for method in public_methods() if method.name not in OPEN_TO_LIMITED_KEYS.split()]
+    assert {"config.get", "config.set", "owner.departure"} <= {method.name for method in closed}
+    for grant in ("", *ACTIONS):
+        await node.user_calls.serve(None, Connect("boss", "k", grant))
+        for method in closed:
+            with pytest.raises(PermissionDenied):
+                node.peers[-1].gate(method, SimpleNamespace(model="churn"))
 
 
 async def test_key_expires_by_cluster_time() -> None:
