@@ -122,6 +122,7 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/node.md
+      - internals/deploy.md
       - internals/gateway.md
       - internals/web-request.md
       - internals/runner.md

@@ -27,6 +27,7 @@ from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
+    from idunno.cli.common.bar import Bar
     from idunno.client.api import Cluster
     from idunno.client.deploy.request import DeployRequest
     from idunno.models.signature import Signature
@@ -153,7 +154,8 @@ class DeployOptions(ProjectFlags):
 @click.option(
     "--yes",
     is_flag=True,
-    help="Do not ask before taking over another user's model, or serving a version that fails all recent rows.",
+    help="Do not ask before taking over another user's model, dropping options of the serving version, or serving a "
+    "version that fails all recent rows.",
 )
 def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
@@ -173,6 +175,8 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     models:/NAME@ALIAS, models:/NAME/VERSION and runs:/ID/PATH are read from the MLflow server in
     MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
 
+    Options are for this version only, and override the lasting settings of `idunno config`.
+
     Before a new version serves, it answers a sample of the serving version's recent rows. If it
     fails them all, you are asked on a terminal. The rows of --expect are not stored: see
     `idunno docs new-versions`.
@@ -187,8 +191,8 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     if not (options["yes"] or options["keep_owner"]):
         owners.ask_before_taking(name)
 
-    terminal = _Terminal()
     may_ask = can_ask() and not options["yes"]
+    terminal = _Terminal(may_ask=may_ask)
 
     def attempt(*, must_answer: bool) -> tuple[ModelInfo, WebUrls]:
         return work(lambda cluster: _deploy(cluster, _request(name, path, options, must_answer=must_answer), terminal))
@@ -260,7 +264,8 @@ def _labels(given: tuple[str, ...]) -> list[str] | None:
 class _Terminal:
     """Shows the notices of a deploy, and each worker's progress."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, may_ask: bool) -> None:
+        self._must_confirm = may_ask
         self.began = time.monotonic()
         self._wait_reason = WaitReason()
         self._states: dict[str, str] = {}
@@ -269,6 +274,17 @@ class _Terminal:
     def tell(self, line: str) -> None:
         self._notices.append(line)  # a step of an installation is progress, too
         note(line)
+
+    def confirm_dropped(self, bar: Bar | None) -> None:
+        """Ask at most once. Raises Exit if the user declines."""
+        if not self._must_confirm:
+            return
+        if bar is not None:
+            bar.stop()  # it would overwrite the prompt
+        agree("Deploy without them?")
+        self._must_confirm = False
+        if bar is not None:
+            bar.start()
 
     def show_progress(self, info: ModelInfo) -> None:
         self._wait_reason.update((info, len(self._notices)), info.reason)
@@ -298,6 +314,7 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
             downloaded=bar.phase(f"{name}: downloading") if bar else None,
             sent=bar.phase(f"{name}: sending") if bar else None,
             progress=terminal.show_progress,
+            confirm_dropped=lambda: terminal.confirm_dropped(bar),
         )
         info = await run_deploy(cluster, request, listener)
 
@@ -317,15 +334,13 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
 
 
 def _dropped_options(before: ModelSettings, request: DeployRequest) -> str:
-    """The options of the previous version that are now left at their defaults."""
-    options = (
-        ("--workers", before.workers, request.counts.wanted, 0),
-        ("--batch-size", before.batch_size, request.batch_size, 0),
-        ("--weight", before.weight, request.weight, 1),
-        ("--min-workers", before.workers_min, request.counts.minimum, 0),
-        ("--max-workers", before.workers_max, request.counts.maximum, 0),
-    )
-    return " ".join(f"{flag} {old}" for flag, old, new, default in options if old != default and new == default)
+    """The previous version's options for jobs that are now left at their defaults."""
+    dropped = []
+    if before.batch_size and not request.batch_size:
+        dropped.append(f"--batch-size {before.batch_size}")
+    if before.weight != 1 and request.weight == 1:
+        dropped.append(f"--weight {before.weight}")
+    return " ".join(dropped)
 
 
 async def _note_dropped_reference(cluster: Cluster, name: str, version: int) -> None:

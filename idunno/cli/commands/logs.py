@@ -4,17 +4,19 @@ from __future__ import annotations
 import os
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 import click
 from click.core import ParameterSource
 
 from idunno.cli.common import render
-from idunno.cli.common.options import MODEL, NODE, Moment, Section, Text, command, settings, stated
+from idunno.cli.common.options import MODEL, NODE, Moment, Section, Text, command, settings
 from idunno.cli.common.running import json_line, note, usage, work
 from idunno.features.model_logs.cli import point_to_model_log, show_model_log
 
 if TYPE_CHECKING:
+    from idunno.client.admin.operations import Matches
     from idunno.client.api import Cluster
     from idunno.grep.messages import Line, QueryResponse
 
@@ -26,6 +28,24 @@ RECENT_MINUTES = 10
 FOLLOW_S = 2.0
 """The least pause between two searches, each of which starts a process on every node."""
 COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
+
+
+class SearchOptions(TypedDict):
+    """The options that `grep` and `logs` share, as click passes them."""
+
+    count_only: bool
+    ignore_case: bool
+    invert: bool
+    after: int | None
+    before: int | None
+    around: int
+    since_ms: int | None
+    until_ms: int | None
+    level: str | None
+    nodes: tuple[str, ...]
+    limit: int
+    by_time: bool
+    files: str | None
 
 
 @command(
@@ -65,7 +85,7 @@ COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
     metavar="GLOB",
     help="Search these files on each machine instead (admins only). A relative path starts at the node's log directory.",
 )
-def grep(pattern: str, around: int, is_readable: bool = False, **options: Any) -> None:
+def grep(pattern: str, is_readable: bool = False, **options: Unpack[SearchOptions]) -> None:
     """Search the logs of all nodes for the regular expression PATTERN. For a node that is down, the
     last lines are searched in the copies that other nodes keep."""
     found: list[Line] = []
@@ -78,8 +98,7 @@ def grep(pattern: str, around: int, is_readable: bool = False, **options: Any) -
         for line in lines:
             click.echo(_readable(line) if is_readable else _raw(line, with_file=bool(files)))
 
-    query: dict[str, Any] = {"before": around, "after": around} | stated(options)
-    response = work(lambda cluster: cluster.grep(pattern, on_lines, **query))
+    response = work(lambda cluster: _search(cluster, pattern, options, on_lines))
     if as_json:
         json_line(_document(found, response))
     elif options["count_only"]:
@@ -106,6 +125,27 @@ def _readable(line: Line) -> str:
     if not os.environ.get("NO_COLOR"):
         head = click.style(head, fg=COLOURS.get(shown.level), dim=shown.level not in COLOURS)
     return f"{head} " + "\n    ".join(map(render.printable, shown.text.rstrip().split("\n")))
+
+
+async def _search(
+    cluster: Cluster, pattern: str, options: SearchOptions, on_lines: Callable[[list[Line]], None] | None = None
+) -> Matches:
+    return await cluster.grep(
+        pattern,
+        on_lines,
+        ignore_case=options["ignore_case"],
+        invert=options["invert"],
+        count_only=options["count_only"],
+        since_ms=options["since_ms"],
+        until_ms=options["until_ms"],
+        nodes=options["nodes"],
+        limit=options["limit"],
+        by_time=options["by_time"],
+        before=options["around"] if options["before"] is None else options["before"],
+        after=options["around"] if options["after"] is None else options["after"],
+        level=options["level"] or "",
+        files=options["files"] or "",
+    )
 
 
 def _document(found: list[Line], response: QueryResponse) -> dict[str, Any]:
@@ -139,19 +179,18 @@ def _summary(response: QueryResponse, *, with_counts: bool) -> None:
         note(f"{node} is gone: only its last lines, until {copy.until}, were searched, in the copy on {copy.holder}")
 
 
-async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is_readable: bool) -> None:
+async def _follow(cluster: Cluster, pattern: str, options: SearchOptions, *, is_readable: bool) -> None:
     """Repeat a search and print its new lines, until it is cancelled."""
     import asyncio
 
     from idunno.grep.follow import Follower
 
-    filters = {name: options[name] for name in ("ignore_case", "invert", "level", "nodes", "limit") if options[name]}
     await point_to_model_log(cluster, pattern)
-    follower = Follower(options["since_ms"])
+    follower = Follower(options["since_ms"] or 0)
     silent = set[str]()
     while True:
         began_ms = time.time_ns() // 1_000_000
-        found = await cluster.grep(pattern, since_ms=follower.since_ms, by_time=True, **filters)
+        found = await _search(cluster, pattern, options | {"since_ms": follower.since_ms, "by_time": True})
         lines = follower.new(found.matches, began_ms, truncated=found.truncated)
         if lines and settings().json:
             json_line(_document(lines, found))
@@ -171,7 +210,9 @@ async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is
 @click.option("--model", type=MODEL, metavar="NAME", help="Print this model's own log instead (owners and admins).")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines, until Ctrl-C.")
 @click.pass_context
-def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: bool, **options: Any) -> None:
+def logs(
+    ctx: click.Context, /, pattern: str | None, model: str | None, follow: bool, **options: Unpack[SearchOptions]
+) -> None:
     """Print the last 10 minutes of all nodes' logs, merged by time: as text on a terminal, and
     otherwise as they are stored. With PATTERN, this is the same as `idunno grep`.
 
@@ -181,7 +222,7 @@ def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: 
             raise usage("--model takes no pattern or filter: pipe its output into grep")
         work(lambda cluster: show_model_log(cluster, model, follow=follow))
         return
-    if follow and any(options[name] for name in ("count_only", "after", "before", "around", "until_ms", "files")):
+    if follow and any(options.get(name) for name in ("count_only", "after", "before", "around", "until_ms", "files")):
         raise usage("--follow does not work with --count, -A, -B, -C, --until or --files")
     is_readable = pattern is None and sys.stdout.isatty() and not (settings().json or options["files"])
     if (pattern is None or follow) and options["since_ms"] is None and options["files"] is None:

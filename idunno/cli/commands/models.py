@@ -48,12 +48,12 @@ def restart(name: str) -> None:
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted, and what would break.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
-    """Stop serving the model NAME, and delete all its versions, its accuracy and its drift
-    references. They do not go to the trash.
+    """Stop serving the model NAME, and delete all its versions, its settings, its accuracy and its
+    drift references. They do not go to the trash.
 
     Applications, streams and schedules that call it break. On a terminal, this asks first.
     """
-    from idunno.client.deploy.removals import deleted_in_words, users_in_words
+    from idunno.client.deploy.removals import deleted_in_words, has_only_settings, users_in_words
 
     if dry_run or (can_ask() and not yes):
         planned = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, dry_run=True))
@@ -62,7 +62,9 @@ def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
         if dry_run:
             result(planned, lines)
             return
-        note(f"{lines}\n`idunno export --models DIR` keeps a copy of the serving version")
+        note(lines)
+        if not has_only_settings(planned):
+            note("`idunno export --models DIR` keeps a copy of the serving version")
         agree(f"Undeploy {name}?")
         if_unused = not users  # the user has not agreed to break what began to use it meanwhile
     removal = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, told=note))
@@ -74,7 +76,7 @@ def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
 @click.option("--toml", "as_toml", is_flag=True, help="Print the signature of NAME as a model.toml.")
 def models(name: str | None, as_toml: bool) -> None:
     """List the models with their states and workers. With NAME, show that model's signature,
-    batching, canary rule, drift and accuracy."""
+    settings, batching, canary rule, drift and accuracy."""
     if name is not None:
         from idunno.cli.commands.signatures import show_signature
 

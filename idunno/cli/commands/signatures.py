@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import click
+import msgspec
 from msgspec.structs import asdict
 
 from idunno.base.errors import NotFound
@@ -19,6 +20,9 @@ from idunno.client.api import Cluster
 from idunno.client.serving.signatures import HOW_TO_MERGE, ModelSignature, could_merge, parts_of
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
+from idunno.features.config.api import Setting
+from idunno.features.config.client import config_of
+from idunno.features.config.core import CONFIG
 from idunno.features.drift import cli as drift
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
@@ -28,6 +32,7 @@ from idunno.models.batching import Mode
 from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import BUILT_IN, kind
+from idunno.models.runs.supplied import unsupplied
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
 from idunno.scheduler.api.calls import ModelInfo
 
@@ -44,12 +49,17 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         except NotFound:
             if not as_toml and any(not one.trial for one in await cluster.applications(application)):
                 return None
+            if await config_of(cluster, model):
+                raise NotFound(f"{model} has no version yet, only settings: see `idunno config {model}`") from None
             raise
         if as_toml:
             from idunno.models.model_toml import write
 
             text = write(found)
             return text, text
+        config = await config_of(cluster, found.model)
+        settings = (await cluster.config(found.model)).settings if config else []
+        found = msgspec.structs.replace(found, differences=tuple(unsupplied(found.differences, config)))
         urls = await web_urls(cluster, found.model, found.kind)
         may_differ = found.in_place or found.execution.startswith(COMPILED)
         by_worker = (await cluster.status()).mismatched if may_differ else {}
@@ -61,6 +71,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         page = [
             *_page(found, mismatched, urls.shown(), parts),
+            *_settings(found.model, settings),
             *_processes(app),
             *canary.lines(judged),
             *drift.lines(days),
@@ -69,6 +80,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         ]
         page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
+        document |= {"config": config} if config else {}
         document |= {"sandbox_warnings": warnings} if warnings else {}
         document |= urls.json_fields()
         document |= {"one_process": app.one_process} if app else {}
@@ -110,6 +122,15 @@ def _provisions(found: ModelSignature) -> Iterator[str]:
     for one in (one for one in found.deployments if one.version == found.version):
         for what, names in (("variables", found.variables), ("secrets", one.secrets), ("TCP ports", one.network)):
             yield from (what, f"  {', '.join(map(str, names))}") if names else ()
+
+
+def _settings(model: str, settings: Sequence[Setting]) -> Iterator[str]:
+    of_name = [one for one in settings if one.source == CONFIG]
+    if of_name:
+        yield f"settings (`idunno config {model}`)"
+    for one in of_name:
+        line = f"  {one.key} = {one.value}" if one.value else f"  {one.key}"
+        yield f"{line} (overridden by a flag of this version)" if one.overridden_by else line
 
 
 def _processes(app: ModelInfo | None) -> Iterator[str]:

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,12 +18,14 @@ from idunno.base.errors import InvalidArgument, NotFound
 from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.client.declarations import cluster_file
 from idunno.client.declarations.cluster_file import ClusterFile
-from idunno.client.declarations.current import own_name, tracking_of
+from idunno.client.declarations.configs import config_step
+from idunno.client.declarations.current import claimed_names, own_name, tracking_of
 from idunno.client.declarations.datasets import dataset_steps
 from idunno.client.declarations.models import model_steps
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.deploy import removals
 from idunno.features.accuracy.api import TRACK, Track, Tracking
+from idunno.features.config.client import config_of
 from idunno.features.streams.api import STREAMS, StreamSpec
 from idunno.features.streams.core.specs import check_beside
 from idunno.scheduler.api.applications import (
@@ -68,9 +70,16 @@ async def steps_to(
             keep_owner=keep_owner,
             told=told,
         )
+        deploys = any(change.is_deploy for change in changes)
+        if step := await config_step(cluster, name, entry.config, stored, precedes_deploy=deploys):
+            steps.append(step)
         tracking = await _tracking_step(cluster, name, entry.track, stored)
         # A rule on accuracy needs the tracking, which needs the model.
         steps += filter(None, (tracking, *changes) if stored is not None and entry.rule else (*changes, tracking))
+    # A name with only settings is not pruned, but nothing can call it.
+    named |= file.models.keys()
+    served = {name: entry for name, entry in file.models.items() if entry.path or name in deployed}
+    file = msgspec.structs.replace(file, models=served)
     renewed = {step.change.name for step in steps if step.change.kind == "model"}
     for name, application in file.applications.items():
         before = cluster_file.application_fields(there[name]) if name in there else {}
@@ -97,11 +106,24 @@ async def steps_to(
                 steps.append(Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
             else:
                 named |= {variant.model for variant in there[name].variants()}
-        for name in sorted(deployed.keys() - file.models.keys() - named):
-            if (stored := await cluster._call(STORED_MODEL, ByVersion(name))).owner == me:
-                what = removals.deleted_in_words(removals.removal_of(stored))
-                undeploy = partial(cluster.undeploy, name, if_unused=True)  # somebody may use it by then
-                steps.append(Step(Change("remove", "model", name, what), undeploy))
+        steps += await _undeploy_steps(cluster, deployed, named, me)
+    return steps
+
+
+async def _undeploy_steps(cluster: Client, deployed: Collection[str], kept: set[str], me: str) -> list[Step]:
+    """The steps that remove the caller's models and settings, except those of the `kept` names."""
+    planned = []
+    for name in sorted(set(deployed) - kept):
+        stored = await cluster._call(STORED_MODEL, ByVersion(name))
+        if stored.owner == me:
+            planned.append(removals.removal_of(stored, await config_of(cluster, name)))
+    for name, owner in (await claimed_names(cluster, deployed)).items():
+        if owner == me and name not in kept:
+            planned.append(removals.of_settings(name))
+    steps = []
+    for removal in planned:
+        undeploy = partial(cluster.undeploy, removal.model, if_unused=True)  # somebody may use it by then
+        steps.append(Step(Change("remove", "model", removal.model, removals.deleted_in_words(removal)), undeploy))
     return steps
 
 

@@ -32,7 +32,9 @@ from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.hosted.access import Access
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed, memory_bytes, normal_host
 from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.sizes import exact_size
 from idunno.models.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
@@ -75,6 +77,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
     env_file: str = ""
     secrets: list[str] = []
     network: list[Annotated[int, msgspec.Meta(ge=1, le=65535)]] = []
+    config: ModelConfig | None = None
+    """All settings of the name. None leaves them as they are."""
 
     def project(self, folder: Path) -> ProjectOptions:
         """`folder`: that of the cluster file."""
@@ -173,7 +177,11 @@ def read(content: bytes) -> ClusterFile:
 
 
 def write(file: ClusterFile) -> str:
-    tables = [(f"models.{toml_key(name)}", model_fields(model)) for name, model in file.models.items()]
+    tables = []
+    for name, model in file.models.items():
+        tables.append((f"models.{toml_key(name)}", model_fields(model)))
+        if model.config is not None:
+            tables.append((f"models.{toml_key(name)}.config", config_fields(model.config)))
     for name, application in file.applications.items():
         fields = application_fields(application) | _track_field(file.tracking.get(name))
         tables.append((f"applications.{toml_key(name)}", fields))
@@ -187,8 +195,16 @@ def write(file: ClusterFile) -> str:
 
 
 def model_fields(model: ModelEntry) -> dict[str, Any]:
+    """Its keys in the file. Its settings have a table of their own."""
+    return given_fields(msgspec.structs.replace(model, config=None)) | _track_field(model.track)
+
+
+def config_fields(config: ModelConfig) -> dict[str, Any]:
     """Its keys in the file."""
-    return given_fields(model) | _track_field(model.track)
+    fields = given_fields(config)
+    if config.memory:
+        fields["memory"] = exact_size(config.memory)
+    return fields
 
 
 def _track_field(tracking: Tracking | None) -> dict[str, Any]:
@@ -260,8 +276,22 @@ def _model(name: str, given: Any) -> ModelEntry:
     where = f"models.{name}"
     table = dict(_table(given, where))
     track = table.pop("track", None)
-    entry = _struct(table, ModelEntry, where)
+    config = _config(table.pop("config"), f"{where}.config") if "config" in table else None
+    entry = msgspec.structs.replace(_struct(table, ModelEntry, where), config=config)
     return entry if track is None else msgspec.structs.replace(entry, track=_tracking(name, track, where))
+
+
+def _config(given: Any, where: str) -> ModelConfig:
+    """The settings in the form in which the cluster stores them, so that they can be compared."""
+    table = dict(_table(given, where))
+    size = table.pop("memory") if isinstance(table.get("memory"), str) else None
+    config = _struct(table, ModelConfig, where)
+    try:
+        memory = config.memory if size is None else memory_bytes(size)
+        hosts = tuple(map(normal_host, config.hosts))
+        return changed(NO_CONFIG, msgspec.structs.replace(config, memory=memory, hosts=hosts))
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{where}: {error}") from None
 
 
 def _tracking(name: str, track: Any, where: str) -> Tracking:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import TYPE_CHECKING
 
+from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.client import compat
 from idunno.client.declarations.cluster_file import ModelEntry
@@ -35,3 +37,12 @@ def entry_with(settings: ModelSettings) -> ModelEntry:
         min_workers=settings.workers_min,
         max_workers=settings.workers_max,
     )
+
+
+async def claimed_names(cluster: Client, deployed: Container[str]) -> dict[str, str]:
+    """The owner of each name that has settings, and no version."""
+    try:
+        rows = await cluster.owners()
+    except Incompatible:  # a cluster with such a node has none
+        return {}
+    return {row.name: row.owner for row in rows if row.kind == "model" and row.name not in deployed}

@@ -20,12 +20,14 @@ from idunno.base.text import one_line
 from idunno.client import compat
 from idunno.client.declarations import cluster_file, omissions
 from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry
-from idunno.client.declarations.current import entry_with, own_name, tracking_of
+from idunno.client.declarations.current import claimed_names, entry_with, own_name, tracking_of
 from idunno.client.deploy.stored import is_stored, origin_of_version, stored_bytes, stored_run_files, stored_spec
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.hub.sources import PREFIX
 from idunno.features.accuracy.api import Tracking
+from idunno.features.config.client import config_of
 from idunno.features.replicas import client as replicas
+from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import is_one_process
 from idunno.models.kinds import Origin, entry_of, kind, upstream
 from idunno.models.kinds.repositories import Choices
@@ -59,6 +61,11 @@ async def export(cluster: Client, path: str | os.PathLike[str] | None, models: s
             entries[info.model], may_see = replace(entries[info.model], track=await tracking_of(cluster, stored)), True
         owners[f"model {info.model}"] = stored.owner
         omitted += omissions.of_model(stored, rollouts.get(info.model), may_see_tracking=may_see)
+    served = set(entries)
+    for name, owner in (await claimed_names(cluster, deployed)).items():
+        entries[name] = ModelEntry(config=await config_of(cluster, name))
+        owners[f"model {name}"] = owner
+    omitted += omissions.of_configs(entries)
     tracking = dict[str, Tracking | None]()
     for name, application in applications.items():
         with suppress(PermissionDenied):  # a comment says so
@@ -83,10 +90,10 @@ async def export(cluster: Client, path: str | os.PathLike[str] | None, models: s
     left_out = ""
     if models is not None:  # in another cluster, these would fail or call other models
         renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
-        broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
+        broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - served))
         for schedule in schedules.schedules:
             named = application_named(schedule.dataset.model, deployed, whole.applications)
-            if named not in whole.applications and schedule.dataset.model not in entries:
+            if named not in whole.applications and schedule.dataset.model not in served:
                 broken.schedules[schedule.name] = whole.schedules.pop(schedule.name)
         left_out = omissions.commented_tables(omissions.BROKEN, broken)
         left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)
@@ -104,7 +111,8 @@ async def _model_entry(
 ) -> tuple[ModelEntry, list[str]]:
     """The entry that deploys a version again, and what it omits. `models`: the folder to fetch
     into. `start`: the folder of the cluster file."""
-    spec = await stored_spec(cluster, stored)
+    config = await config_of(cluster, info.model)
+    spec = await stored_spec(cluster, stored, config)
     bare = await _with_needs(cluster, entry_with(stored.settings), stored)
     if info.runtime == upstream.KIND:
         entry = _with_servers(bare, await stored_bytes(cluster, stored, upstream.FILE))
@@ -117,9 +125,10 @@ async def _model_entry(
         entry = _with_source(bare, info, await origin_of_version(cluster, stored), spec)
 
     omitted = []
-    if entry.path and stored.access and stored.other_authors != []:
+    access = stored.access or Access(config.secrets, config.network)
+    if entry.path and access and stored.other_authors != []:
         entry = bare
-        omitted.append(f"its path, or another user's code would get your {stored.access}")
+        omitted.append(f"its path, or another user's code would get your {access}")
     elif entry.path:
         env_file = f"{info.model}.env" if stored.access.env_file else ""  # or `apply` would drop its values
         entry = replace(
@@ -127,9 +136,11 @@ async def _model_entry(
         )
     if info.source not in ("", entry.path):
         omitted.append(f"its source, {one_line(info.source)}")
-    if replicas.is_replicated_app(stored) and is_one_process(replicas.choice_for(spec).replication, spec.counts):
+    if replicas.is_replicated_app(stored, config) and is_one_process(
+        replicas.choice_for(spec).replication, spec.counts
+    ):
         omitted.append("its replicas; in another cluster, they need `workers = N`")
-    return entry, [f"model {info.model}: {what}" for what in omitted]
+    return replace(entry, config=config or None), [f"model {info.model}: {what}" for what in omitted]
 
 
 async def _with_needs(cluster: Client, entry: ModelEntry, stored: StoredModel) -> ModelEntry:

@@ -29,6 +29,7 @@ from idunno.client.hub.sources import source_of
 from idunno.client.sources import mlflow
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with
+from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.models.examples import example_or_path
@@ -66,12 +67,16 @@ async def model_steps(
     told: Callable[[str], None],
 ) -> list[Step]:
     """`stored`: None if the model is not deployed. `told` gets why a model is not deployed."""
+    if stored is None and entry.config is not None and entry == ModelEntry(config=entry.config):
+        told(f"model {name} has only settings: with a path, it gets a version")
+        return []
     if not entry.path:
         return _steps_without_path(cluster, name, entry, stored)
     if entry.canary or entry.strict:
         await cluster._check_upgraded(7, "a file with canary or strict")
     request = _request(name, entry, folder, keep_owner=keep_owner)
-    provisions = await provisions_of(cluster, name, request.project, request.secrets, request.ports)
+    config = await config_of(cluster, name) if entry.config is None else entry.config  # as the deploy will find it
+    provisions = await provisions_of(cluster, name, request.project, request.secrets, request.ports, config)
     resolved, fingerprint, is_serving = await _wanted(cluster, entry, request, provisions, folder, stored)
     alias = resolved.followed
     provisions.check_source(resolved.source, alias)
@@ -79,11 +84,13 @@ async def model_steps(
     request = replace(request, path=replace(resolved, followed=FROM_FILE + alias, inherits_needs=False))
     if stored is None:
         await machines.check(cluster, name, entry.needs)
-        return [Step(Change("add", "model", name, shown), partial(run_deploy, cluster, request, Listener()))]
+        return [
+            Step(Change("add", "model", name, shown), partial(run_deploy, cluster, request, Listener()), is_deploy=True)
+        ]
 
     # How the stored files would run with the entry's keys.
     flags = RecordedFlags(provisions.access, request.needs, request.counts)
-    spec = run_spec(stored.runtime, await stored_run_files(cluster, stored), flags)
+    spec = run_spec(stored.runtime, await stored_run_files(cluster, stored), flags, config)
     history = stored.history
     if not _runs_as_stored(entry, spec, provisions, stored):  # then the files do not matter
         is_serving = False
@@ -102,7 +109,7 @@ async def model_steps(
     if history.serving:  # else there is nothing to compare it with
         request = replace(request, rollout=Rollout(canary=entry.canary, rule=entry.rule or None, strict=entry.strict))
     change = _new_version(request, shown, spec.needs.resolved(), stored, in_rollout=in_rollout)
-    return [Step(change, partial(run_deploy, cluster, request, Listener()))]
+    return [Step(change, partial(run_deploy, cluster, request, Listener()), is_deploy=True)]
 
 
 def _request(name: str, entry: ModelEntry, folder: Path, *, keep_owner: bool) -> DeployRequest:

@@ -7,7 +7,7 @@ from typing import Final
 
 from idunno.base.text import some_of
 from idunno.client.declarations import cluster_file
-from idunno.client.declarations.cluster_file import ClusterFile
+from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.scheduler.api.applications import Application, StoredModel
@@ -50,6 +50,13 @@ def of_model(stored: StoredModel, rollout: Application | None, *, may_see_tracki
         yield f"model {name}: its description"
     if stored.unloaded_by:
         yield f"model {name}: that {stored.unloaded_by} has unloaded it"
+
+
+def of_configs(models: Mapping[str, ModelEntry]) -> Iterator[str]:
+    for name, entry in models.items():
+        if entry.config is not None and entry.config.secrets:
+            secrets = some_of(entry.config.secrets)
+            yield f"model {name}: the values of {secrets} in its config; in another cluster, run `idunno secret set`"
 
 
 def of_application(application: Application, *, may_see_tracking: bool) -> Iterator[str]:

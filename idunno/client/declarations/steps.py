@@ -15,7 +15,7 @@ class Change(msgspec.Struct, AsDataclass, frozen=True):
     """A difference between the file and the cluster."""
 
     action: str  # add | change | remove
-    kind: str  # model | tracking | application | stream | location | schedule
+    kind: str  # model | config | tracking | application | stream | location | schedule
     name: str
     what: str = ""
     taken_from: str = ""  # the owner of a model that would pass to the caller
@@ -24,6 +24,7 @@ class Change(msgspec.Struct, AsDataclass, frozen=True):
 class Step(NamedTuple):
     change: Change
     do: Callable[[], Awaitable[object]]
+    is_deploy: bool = False
 
 
 def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:

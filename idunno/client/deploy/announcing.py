@@ -3,24 +3,58 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
+
+import msgspec
 
 from idunno.base.text import some_of
+from idunno.client.deploy.dropped import dropped_warning
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import Listener
 from idunno.features.secrets.client.deploying import late_variables_note
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries
 from idunno.models.hosted.web import WEB
+from idunno.models.kinds import kind
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.runs.spec import RunSpec
+
+KEYS_SHOWN: Final = 12
 
 
 def announce_plan(plan: VersionPlan, listener: Listener) -> None:
-    if plan.dropped:
-        listener.warn(
-            f"warning: the serving version has {some_of(plan.dropped)}; a new one inherits no options, so repeat them"
-        )
+    """Raises what `listener.confirm_dropped` raises."""
     for text in _choices(plan):
         listener.warn(text)
     for text in _files(plan):
         listener.inform(text)
+    if plan.spec.config:
+        tell = listener.warn if plan.spec.overridden else listener.inform
+        tell(settings_note(plan.request.model, plan.spec))
+    if plan.dropped:
+        listener.warn(dropped_warning(plan.request.model, plan.dropped))
+        if listener.confirm_dropped is not None:
+            listener.confirm_dropped()
+
+
+def settings_note(model: str, spec: RunSpec) -> str:
+    """One line on what the name's settings mean for this version."""
+    overridden = list(entries(spec.overridden))
+    unused = list(entries(_unused(spec)))
+    applied = [key for key in entries(spec.config) if key not in overridden and key not in unused]
+    parts = [f"uses {some_of(applied, KEYS_SHOWN) or 'none'}"]
+    if overridden:
+        parts.append(f"its flags override {some_of(overridden, KEYS_SHOWN)}")
+    if unused:
+        parts.append(f"a model of kind {spec.runtime} has no use for {some_of(unused, KEYS_SHOWN)}")
+    return f"of the settings in `idunno config {model}`, this version {'; '.join(parts)}"
+
+
+def _unused(spec: RunSpec) -> ModelConfig:
+    if spec.runtime == WEB:
+        return NO_CONFIG
+    config = spec.config
+    unused = NO_CONFIG if kind(spec.runtime).runs_code else config.for_code
+    return msgspec.structs.replace(unused, health=config.health, hosts=config.hosts, public=config.public)
 
 
 def _choices(plan: VersionPlan) -> Iterator[str]:

@@ -11,6 +11,7 @@ from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.signatures import check_reference
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.core import rules
+from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.scheduler.api.canary import CanaryRule
@@ -27,12 +28,13 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
     """Raises InvalidArgument, Incompatible, NotFound, Conflict, PermissionDenied, OSError."""
     _check_arguments(request)
     rule = await checked_rule(client, request.model, request.rollout.rule)
-    if request.ports and request.rollout.shadow and not request.project.route:
+    config = await config_of(client, request.model)
+    if (request.ports or config.network) and request.rollout.shadow and not request.project.route:
         raise InvalidArgument(
             "a shadow would repeat the effects of a version with a network: deploy a canary, or declare a web "
             "app's route free of effects"
         )
-    provisions = await provisions_of(client, request.model, request.project, request.secrets, request.ports)
+    provisions = await provisions_of(client, request.model, request.project, request.secrets, request.ports, config)
     if request.keep_owner:
         await client._check_upgraded(7, "keeping a model's owner")
     await machines.check(client, request.model, request.needs)

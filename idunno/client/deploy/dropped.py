@@ -1,13 +1,78 @@
-"""The flags of the serving version that a new one lacks. Its code would use defaults."""
+"""The flags of the serving version that a new one lacks, and the command that keeps them."""
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from idunno.base.text import some_of
+from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.runs.options import OTHER_WORDS
 from idunno.models.runs.spec import RunSpec
 
+_COUNT_FLAGS: Final = ("--workers", "--min-workers", "--max-workers")
 
-def dropped_flags(old: RunSpec, new: RunSpec) -> list[str]:
-    variables = {*old.launch.env, *old.secrets} - {*new.launch.env, *new.secrets}
-    dropped = [f"the route {old.launch.route}"] if old.launch.route and not new.launch.route else []
-    dropped += [f"the variable {name}" for name in sorted(variables)]
-    dropped += [f"port {port}" for port in old.ports if port not in new.ports]
+
+class Dropped(NamedTuple):
+    """A flag that neither the new version nor its name has."""
+
+    what: str
+    flag: str
+    value: str
+    is_setting: bool = True  # `idunno config` can stand in for it
+
+
+def dropped_flags(old: RunSpec, new: RunSpec, env_file: str) -> list[Dropped]:
+    """The route, variables, secrets and ports. `env_file`: how to name the old version's."""
+    dropped = []
+    if old.launch.route and not new.launch.route:
+        dropped.append(Dropped(f"the route {old.launch.route}", "--route", old.launch.route, is_setting=False))
+    supplied = {*new.launch.env, *new.config.env, *new.secrets}
+    for name, value in old.launch.env.items():
+        if name not in supplied and new.variables.get(name) != value:  # it may have moved to model.toml
+            dropped.append(Dropped(f"the variable {name}", "--env", f"{name}={value}"))
+    access = old.flags.access
+    dropped += [Dropped(f"the variable {name}", "--secret", name) for name in access.secrets if name not in supplied]
+    dropped += [
+        Dropped(f"the variable {name}", "--env-file", env_file) for name in access.env_file if name not in supplied
+    ]
+    dropped += [Dropped(f"port {port}", "--network", str(port)) for port in access.ports if port not in new.ports]
     return dropped
+
+
+def dropped_counts(old: WorkerCounts, new: WorkerCounts, of_name: WorkerCounts) -> list[Dropped]:
+    """The worker counts. A version with any count of its own gets none from its name."""
+    return [
+        Dropped(f"{flag} {before}", flag, str(before), is_setting=not any(new))
+        for flag, before, now in zip(_COUNT_FLAGS, old, new.before(of_name), strict=True)
+        if before and not now
+    ]
+
+
+def dropped_warning(model: str, dropped: Sequence[Dropped]) -> str:
+    text = f"warning: the serving version has {some_of([one.what for one in dropped])}; a new one inherits no options"
+    if repeated := _as_words(one for one in dropped if not one.is_setting):
+        text += f", so repeat `{repeated}`"
+    if settings := _as_words(one for one in dropped if one.is_setting):
+        which = "the others" if repeated else "them"
+        command = shlex.join(["idunno", "config", model, *_cluster_option()])
+        text += f". To keep {which} for every version:\n\n  {command} {settings}\n"
+    return text
+
+
+def _cluster_option() -> Sequence[str]:
+    words = OTHER_WORDS.get()
+    return words[:2] if words[:1] == ("--cluster",) else ()
+
+
+def _as_words(dropped: Iterable[Dropped]) -> str:
+    return " ".join(dict.fromkeys(f"{one.flag} {_quoted(one.value)}" for one in dropped))
+
+
+def _quoted(value: str) -> str:
+    """A word for a shell. Control characters would not survive being printed and pasted."""
+    if value.isprintable():
+        return shlex.quote(value)
+    escaped = value.encode().decode("latin-1").encode("unicode_escape").decode().replace("'", r"\'")
+    return f"$'{escaped}'"

@@ -11,6 +11,7 @@ from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.replicas import client as replicas
 from idunno.models.examples import example_or_path
+from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
 from idunno.models.kinds.repositories import Choices
 from idunno.models.runs.options import ProjectOptions, as_names, as_path
@@ -50,7 +51,8 @@ def plan_deploy(
 ) -> DeployPlan:
     """Return what `Cluster.deploy` would send for a local file or folder, with the same arguments.
 
-    It needs no cluster, and runs none of the project's code. Raises InvalidArgument, OSError.
+    It needs no cluster, so it does not know the settings of the name. It runs none of the project's
+    code. Raises InvalidArgument, OSError.
 
     >>> idunno.plan_deploy("iris", "example:iris").files
     """
@@ -79,7 +81,7 @@ def dry_run(request: DeployRequest, path: str | os.PathLike[str]) -> DeployPlan:
     local, model = example_or_path(path), request.model
     if ":" in str(local) and not local.exists():
         raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
-    project = replace(request.project, model=model)
+    project = replace(request.project, model=model, access=Access(tuple(request.secrets), tuple(request.ports)))
     found = find_local_files(local, replace(request, project=project))
     spec = run_spec(found.runtime, found.run_files, RecordedFlags(project.access, request.needs, request.counts))
     choice = replicas.choice_for(spec)

@@ -78,7 +78,7 @@ async def find_source(
 def project_at(resolved: Resolved, request: DeployRequest, provisions: Provisions) -> ProjectOptions:
     """The request's options, with what discovery must know of the rest of the deploy."""
     path = resolved.source or str(resolved.path)
-    return replace(request.project, model=request.model, path=path, access=provisions.access)
+    return replace(request.project, model=request.model, path=path, access=provisions.access, config=provisions.config)
 
 
 async def find_files(

@@ -8,6 +8,7 @@ from typing import Any
 from idunno.base.errors import (
     Conflict,
     InvalidArgument,
+    NotFound,
 )
 from idunno.client import compat
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
@@ -19,6 +20,7 @@ from idunno.client.deploy.steps import run_deploy
 from idunno.client.deploy.waiting import until_deployed
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
+from idunno.features.config.client import config_of
 from idunno.features.refusals.client import warn_of_changed_files
 from idunno.features.streams.api import STREAMS
 from idunno.models.hosted.needs import StatedNeeds
@@ -110,6 +112,9 @@ class Models(Base):
         without a wheel give way to the nearest releases. Its code gets the variables in `env`,
         which every user can read, and as secrets those in `env_file` and those that `secrets`
         names. It may connect to the TCP ports in `network`: see `idunno docs your-project`.
+
+        These arguments are for this version only. They override the settings of the name, which
+        last: see `set_config`.
 
         In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
         some rows as `example`. It serves only if the cluster answers them as the object does: the
@@ -266,7 +271,7 @@ class Models(Base):
     async def undeploy(
         self, model: str, *, if_unused: bool = False, dry_run: bool = False, told: Callable[[str], None] | None = None
     ) -> Removal:
-        """Delete a model with all its versions, and return what is deleted and what breaks.
+        """Delete a model with its versions and settings, and return what goes and what breaks.
 
         Nothing goes to the trash. With `if_unused`, raises Conflict if an application, a stream or
         a schedule that you can see calls the model. With `dry_run`, nothing changes. `told` is
@@ -289,11 +294,17 @@ class Models(Base):
     async def _removal(self, model: str) -> Removal:
         """Raises what an undeploy would raise, as far as the node can tell."""
         await compat.check_undeploy(self, model)
-        stored = await self._call(STORED_MODEL, ByVersion(model))
+        config = await config_of(self, model)
+        try:
+            stored = await self._call(STORED_MODEL, ByVersion(model))
+        except NotFound:
+            if not config:
+                raise
+            return removals.of_settings(model)
         applications = [one.name for one in await applications_calling(self, model)]
         streams = (await self._call(STREAMS, Empty())).streams
         schedules, models = (await compat.schedules(self)).schedules, {info.model for info in await self.models()}
-        return removals.removal_of(stored, applications, streams, schedules, models)
+        return removals.removal_of(stored, config, applications, streams, schedules, models)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

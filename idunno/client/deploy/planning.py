@@ -6,12 +6,12 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFound
 from idunno.base.text import some_of
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
-from idunno.client.deploy.dropped import dropped_flags
+from idunno.client.deploy.dropped import Dropped, dropped_counts, dropped_flags
 from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.deploy.stored import serving_version, stored_spec
@@ -19,11 +19,14 @@ from idunno.client.sources import models as sources
 from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import check_variables
+from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
+from idunno.models.runs.supplied import names_in, unsupplied
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import GET_MODEL, GetModel
 
@@ -38,7 +41,7 @@ class VersionPlan:
     spec: RunSpec
     needs: StatedNeeds  # as the version records them
     replicas: replicas.Choice
-    dropped: list[str]
+    dropped: list[Dropped]
 
 
 async def plan_version(client: Base, request: DeployRequest, checked: Checked, source: Source) -> VersionPlan:
@@ -46,7 +49,8 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     found, resolved = source.found, source.resolved
     await _check_keeps_app(client, request.model, found)
     flags = RecordedFlags(checked.provisions.access, request.needs, request.counts)
-    spec = await asyncio.to_thread(run_spec, found.runtime, found.run_files, flags)
+    spec = await asyncio.to_thread(run_spec, found.runtime, found.run_files, flags, checked.provisions.config)
+    found = replace(found, warnings=unsupplied(found.warnings, spec.config))
     await asyncio.to_thread(check_variables, found, spec)
 
     if machine_version := max(found.machine_version, spec.machine_version):
@@ -58,8 +62,9 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
 
     serving = await serving_version(client, request.model)
     _check_hides_env_file(found, serving)
-    dropped = await _dropped(client, serving, spec)
+    await asyncio.to_thread(_check_hides_secrets, found, serving, spec.config)
     choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=not resolved.inherits_needs)
+    dropped = [] if serving is None else await _dropped(client, serving, source, spec, choice.counts)
     return VersionPlan(request, checked, replace(source, found=found), spec, needs, choice, dropped)
 
 
@@ -84,10 +89,41 @@ def _check_hides_env_file(found: FoundModel, serving: StoredModel | None) -> Non
         )
 
 
-async def _dropped(client: Base, serving: StoredModel | None, spec: RunSpec) -> list[str]:
-    if serving is None:
-        return []
+def _check_hides_secrets(found: FoundModel, serving: StoredModel | None, config: ModelConfig) -> None:
+    """Raises InvalidArgument if the file of a `config --env-file` would be published."""
+    published = {file.path for file in serving.files} if serving is not None else set()
+    for file in found.files:
+        if file.path is None or not file.name.endswith(".env") or file.name in published:
+            continue
+        if secrets := sorted(names_in(file.path).intersection(config.secrets)):
+            raise InvalidArgument(
+                f"every user could read {file.name}, which sets the secret {some_of(secrets)}: name it in {IGNORE}"
+            )
+
+
+async def _dropped(
+    client: Base, serving: StoredModel, source: Source, spec: RunSpec, counts: WorkerCounts
+) -> list[Dropped]:
     try:
-        return dropped_flags(await stored_spec(client, serving), spec)
+        old = await stored_spec(client, serving, spec.config)
     except IdunnoError:  # this deploy replaces files that are lost
         return []
+    env_file = await asyncio.to_thread(_former_env_file, source.found, serving)
+    dropped = dropped_flags(old, spec, env_file)
+    if source.resolved.inherits_needs:  # in a cluster file, an omitted count means its default
+        dropped += dropped_counts(old.flags.counts, counts, spec.config.counts)
+    if dropped:
+        try:
+            await client._check_upgraded(CONFIG_SINCE, "a setting")
+        except Incompatible:
+            return [one._replace(is_setting=False) for one in dropped]
+    return dropped
+
+
+def _former_env_file(found: FoundModel, serving: StoredModel) -> str:
+    """A version records only the names in its file. The project's own counts if it has them all."""
+    path = found.unused_env_file
+    with suppress(OSError):
+        if path is not None and names_in(path).issuperset(serving.access.env_file):
+            return str(path)
+    return "FILE"

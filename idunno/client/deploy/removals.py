@@ -3,16 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Sequence
+from typing import Final
 
 from idunno.base.ids import application_named
 from idunno.base.text import some_of
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.streams.api import StreamSpec
+from idunno.models.hosted.config import ModelConfig
 from idunno.scheduler.api.applications import Removal, StoredModel
+
+SETTINGS: Final = "settings"
+
+
+def of_settings(model: str) -> Removal:
+    """That of a name without a version."""
+    return Removal(model, [], [SETTINGS], [], [])
+
+
+def has_only_settings(removal: Removal) -> bool:
+    return not removal.versions and SETTINGS in removal.also_deleted
 
 
 def removal_of(
     stored: StoredModel,
+    config: ModelConfig,
     applications: Sequence[str] = (),
     streams: Iterable[StreamSpec] = (),
     schedules: Iterable[ScheduleSpec] = (),
@@ -24,6 +38,7 @@ def removal_of(
         "accuracy": stored.is_tracked,
         "drift references": stored.with_reference,
         "description": stored.has_description,
+        SETTINGS: config,
     }
     callers = [one.name for one in streams if one.model == model or one.model in applications]
     scheduled = [
@@ -37,6 +52,8 @@ def removal_of(
 
 
 def deleted_in_words(removal: Removal) -> str:
+    if has_only_settings(removal):
+        return "its settings"
     numbers = list(map(str, removal.versions))
     versions = f"version{'s' * (len(numbers) > 1)} {some_of(numbers, 12)}" if numbers else "all versions"
     return versions + (f", with its {' and '.join(removal.also_deleted)}" if removal.also_deleted else "")

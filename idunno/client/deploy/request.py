@@ -66,6 +66,7 @@ class Listener:
     downloaded: Callable[[int, int], None] | None = None
     sent: Callable[[int, int], None] | None = None
     progress: Callable[[ModelInfo], None] | None = None
+    confirm_dropped: Callable[[], None] | None = None  # after the warning on dropped flags; it raises to refuse
 
     def inform(self, text: str) -> None:
         (self.told or log.info)(text)

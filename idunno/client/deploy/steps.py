@@ -1,4 +1,4 @@
-"""A deploy, as the sequence of its steps (docs/internals/deploy.md)."""
+"""A deploy, as the sequence of its steps (`idunno docs internals/deploy`)."""
 
 from __future__ import annotations
 

@@ -9,6 +9,7 @@ from idunno.client.connection.base import Base
 from idunno.client.files.files import read_file
 from idunno.features.replicas import client as replicas
 from idunno.models import model_toml
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel, Origin, origin_of
 from idunno.models.kinds.folders import ENTRY
@@ -26,11 +27,11 @@ async def serving_version(client: Base, model: str) -> StoredModel | None:
         return None
 
 
-async def stored_spec(client: Base, stored: StoredModel) -> RunSpec:
-    """How a stored version runs."""
+async def stored_spec(client: Base, stored: StoredModel, config: ModelConfig) -> RunSpec:
+    """How a stored version runs with these settings of its name."""
     needs = StatedNeeds(stored.needs.labels, stored.needs.device)
     flags = RecordedFlags(stored.access, needs, replicas.counts_of(stored))
-    return run_spec(stored.runtime, await stored_run_files(client, stored), flags)
+    return run_spec(stored.runtime, await stored_run_files(client, stored), flags, config)
 
 
 async def stored_run_files(client: Base, stored: StoredModel) -> RunFiles:

@@ -16,6 +16,7 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.engines.requests import Plan
 from idunno.client.files.files import read_file
+from idunno.features.config.client import config_of
 from idunno.models.kinds import WITHOUT_CODE, upstream
 from idunno.models.kinds.folders import ENTRY
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
@@ -57,9 +58,15 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
     pinned = PinnedModel(stored.runtime or plan.signature.kind, tuple(files))
     if pinned.kind == upstream.KIND:
         raise InvalidArgument(f"{plan.model} stands for servers that only the cluster may call: omit local=True")
-    if names := stored.access.secret_names:
+    config = await config_of(client, plan.model)
+    if names := sorted({*stored.access.secret_names, *config.secrets}):
         raise InvalidArgument(
             f"{plan.model} has secrets ({some_of(names)}), which stay in the cluster: omit local=True"
+        )
+    if config.env and pinned.kind not in WITHOUT_CODE:  # they are not pinned, and others may have set them
+        raise InvalidArgument(
+            f"the settings of {plan.model} have variables ({some_of(list(config.env))}), which apply only in the "
+            "cluster: omit local=True, or unset them and deploy with --env"
         )
     trusted = {trust} if isinstance(trust, str) else set(() if isinstance(trust, bool) else trust)
     others = None if stored.other_authors is None else sorted(set(stored.other_authors) - trusted)

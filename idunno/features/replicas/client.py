@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import Incompatible
 from idunno.client.connection.base import Base
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import FREE, INHERITED, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.launch import Launch
@@ -21,18 +22,23 @@ class Choice(NamedTuple):
     """How a version is deployed, and what its deployer is told."""
 
     replication: str
-    counts: WorkerCounts
+    counts: WorkerCounts  # for the version's record, so never those of its name
     note: str = ""
     warning: str = ""
 
 
-def choose(launch: Launch, processes: int, counts: WorkerCounts, *, was_replicated: bool = False) -> Choice:
-    """The choice for an app. `processes`: as in its model.toml."""
+def choose(
+    launch: Launch, processes: int, counts: WorkerCounts, *, was_replicated: bool = False, command: str = ""
+) -> Choice:
+    """The choice for an app. `processes`: as in its model.toml. `command`: what precedes the flags
+    of the counts in messages."""
     if processes == 1 and counts.allow_only_one:
-        return Choice(SINGLE, counts, "the app gets one process, because of `processes = 1` and `--workers 1`")
+        return Choice(
+            SINGLE, counts, f"the app gets one process, because of `processes = 1` and `{command}--workers 1`"
+        )
 
     own_promise = _own_promise(launch, processes)
-    if promise := _promise_in(counts) or own_promise:
+    if promise := _promise_in(counts, command) or own_promise:
         replication = FREE if own_promise else SINGLE
         if launch.workers == 1:
             return Choice(replication, counts, warning=f"{REPLICATED}, because of {promise}, although {ONE_IN_COMMAND}")
@@ -62,27 +68,29 @@ def _own_promise(launch: Launch, processes: int) -> str:
     return ""
 
 
-def _promise_in(counts: WorkerCounts) -> str:
+def _promise_in(counts: WorkerCounts, command: str) -> str:
     if not counts.ask_for_several:
         return ""
     options = zip(("--workers", "--min-workers", "--max-workers"), counts, strict=True)
-    return next(f"`{flag} {count}`" for flag, count in options if count > 1)
+    return next(f"`{command}{flag} {count}`" for flag, count in options if count > 1)
 
 
 def choice_for(spec: RunSpec, *, was_replicated: bool = False) -> Choice:
     """The choice for a model of any kind."""
     if spec.runtime != WEB:
-        return Choice(FREE, spec.counts)
-    return choose(spec.launch, spec.processes, spec.counts, was_replicated=was_replicated)
+        return Choice(FREE, spec.flags.counts)
+    command = "" if any(spec.flags.counts) else "config "
+    choice = choose(spec.launch, spec.processes, spec.counts, was_replicated=was_replicated, command=command)
+    return choice._replace(counts=spec.flags.counts)
 
 
 def counts_of(stored: StoredModel) -> WorkerCounts:
     return WorkerCounts(stored.settings.workers, stored.settings.workers_min, stored.settings.workers_max)
 
 
-def is_replicated_app(stored: StoredModel) -> bool:
+def is_replicated_app(stored: StoredModel, config: ModelConfig) -> bool:
     """Whether it serves as an app that may be on several workers."""
-    counts = counts_of(stored)
+    counts = counts_of(stored).before(config.counts)
     if stored.runtime != WEB or not stored.history.serving or counts.allow_only_one:
         return False
     return not is_one_process(stored.replication, counts)
@@ -90,7 +98,7 @@ def is_replicated_app(stored: StoredModel) -> bool:
 
 async def choice_in_cluster(client: Base, spec: RunSpec, serving: StoredModel | None, *, is_declared: bool) -> Choice:
     """The choice for the version that follows `serving`. `is_declared`: by a cluster file."""
-    choice = choice_for(spec, was_replicated=serving is not None and is_replicated_app(serving))
+    choice = choice_for(spec, was_replicated=serving is not None and is_replicated_app(serving, spec.config))
     if choice.replication != FREE:
         try:
             await client._check_upgraded(REPLICATION_SINCE, "an app with one process")

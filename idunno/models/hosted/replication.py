@@ -26,6 +26,10 @@ class WorkerCounts(NamedTuple):
     minimum: int = 0
     maximum: int = 0
 
+    def before(self, others: WorkerCounts) -> WorkerCounts:
+        """These counts if any is given, and else the others."""
+        return self if any(self) else others
+
     @property
     def allow_only_one(self) -> bool:
         return self.maximum == 1 or (self.wanted == 1 and self.minimum <= 1)

@@ -35,6 +35,7 @@ from idunno.models.projects.drafts import draft_advice
 from idunno.models.projects.folder import HIDDEN, Folder, parents
 from idunno.models.projects.web_app import web_version
 from idunno.models.runs.options import ProjectOptions
+from idunno.models.runs.supplied import names_in
 from idunno.models.starts import pythons
 
 _ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
@@ -69,7 +70,7 @@ def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) 
 
 def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
     path = folder.root
-    every = [] if api or choices else apps.apps_in(folder, options.env)
+    every = [] if api or choices else apps.apps_in(folder, options.variables)
     likely = apps.likeliest(folder, apps.named(folder, every, options.web) if options.web else every)
     if options.web or options.route:
         return _of_app(folder, likely, every, options)
@@ -99,7 +100,7 @@ def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) ->
     if path.suffix != ".py" or api or choices or not (options.web or apps.may_have_app(path)):
         return _finished(path, find_model(path, api, choices), Launch(), options, is_discovered=False)
     folder = Folder(_project_of(path))
-    every, name = apps.apps_in(folder, options.env), os.path.relpath(path, folder.root)
+    every, name = apps.apps_in(folder, options.variables), os.path.relpath(path, folder.root)
     own = [app for app in every if app.file == name]
     if options.web:
         web = options.web if ":" in options.web else f"{name}:{options.web}"
@@ -157,6 +158,7 @@ def _with_ignored(folder: Folder, found: FoundModel, ignored: Sequence[App], opt
 def _commands(folder: Folder, candidates: Sequence[App], options: ProjectOptions) -> str:
     places = [".env", *(str(Path(app.file).with_name(".env")) for app in candidates if len(candidates) == 1)]
     found_there = [folder.root / one for one in places if folder.skipped.get(one) == HIDDEN]
+    found_there = [path for path in found_there if not _is_in_settings(path, options)]
     options = replace(options, env_file=options.env_file or next(iter(found_there), None))
     return "\n".join(replace(options, web=str(app)).command() for app in candidates[: saved_models.SHOWN_MAX])
 
@@ -235,7 +237,7 @@ def _finished(
     found = replace(found, left_out=_left_out(found, folder, is_discovered=is_discovered))
     if options.env_file or not any(file.name.endswith(".py") for file in found.files):
         return found
-    return _with_env_warning(root, found, folder)
+    return _with_env_warning(root, found, folder, options)
 
 
 def _check_applies(root: Path, found: FoundModel, options: ProjectOptions) -> None:
@@ -317,17 +319,29 @@ def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[st
     return pythons.unmet(declared_pythons(folder, entry)) if folder else []
 
 
-def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None) -> FoundModel:
+def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, options: ProjectOptions) -> FoundModel:
     names = [name for name, why in found.left_out.items() if why != IGNORE and _ENV_FILE.search(name)]
     unused = [root / name for name in names if folder is None or _may_read(folder, found.modules, name)]
     if root.suffix == ".py" and (beside := root.with_name(".env")).is_file():
         unused.append(beside)
+    unused = [path for path in unused if not _is_in_settings(path, options)]
     if not unused:
         return found
     path = min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))
     file = shlex.quote(str(path))
     warning = f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
     return replace(found, warnings=[warning, *found.warnings], unused_env_file=path)
+
+
+def _is_in_settings(env_file: Path, options: ProjectOptions) -> bool:
+    """Whether the name's settings, with the flags, supply all variables of this file."""
+    if not (options.config.env or options.config.secrets):
+        return False
+    supplied = {*options.variables, *options.config.secrets, *options.access.secrets}
+    try:
+        return names_in(env_file) <= supplied
+    except OSError:
+        return False
 
 
 def _may_read(folder: Folder, modules: Sequence[str], env_file: str) -> bool:

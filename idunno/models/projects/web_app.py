@@ -41,7 +41,7 @@ _BY_FILE: Final = "<project>"
 def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named: bool) -> tuple[FoundModel, Launch]:
     """Raises InvalidArgument, OSError."""
     settings = model_toml.of_folder(folder.root)
-    env, secrets = {**settings.env, **options.env}, _text_of(options.env_file)
+    env, secrets = {**settings.env, **options.variables}, _text_of(options.env_file)
     choice = starting.choose(folder, app, env, is_named=bool(options.web))
     declared = Declarations(folder, app, choice, env)
     modules = _modules(declared, [*env.values(), *re.findall(r"[\w.]+", secrets)])
@@ -51,7 +51,9 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
 
     needs = [need for entry in _entries(declared) for need in folder.imported(entry)[1]]
     launch = _launch(folder, app, needs, marked, declared.python_path())
-    variables = {*env, *options.access.secret_names, *re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)}
+    # The name's settings may change, so they hide a difference only where it is shown.
+    in_env_file = re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)
+    variables = {*settings.env, *options.env, *options.access.secret_names, *in_env_file}
     given = Given(variables, bool(options.env_file), settings.timeout_s, launch.directory)
     differing = differences(declared, modules, given)
     start = replace(

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds.repositories import Choices
 
 OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
@@ -43,9 +44,15 @@ class ProjectOptions:
     extras: tuple[str, ...] = ()
     """These two select from the list of packages."""
     model: str = "NAME"
-    """This and the following only serve the commands in messages."""
+    """This and the next two only serve the commands in messages."""
     path: str = ""
     access: Access = NO_ACCESS
+    config: ModelConfig = field(default_factory=ModelConfig)
+    """The settings of the name. Its variables may name modules and files, as those in `env` may."""
+
+    @property
+    def variables(self) -> dict[str, str]:
+        return {**self.config.env, **self.env}
 
     def flags(self) -> list[tuple[str, ...]]:
         """The given options, as on the command line."""

@@ -1,4 +1,4 @@
-"""How a version runs, as one value (docs/internals/deploy.md)."""
+"""How a version runs, as one value (`idunno docs internals/deploy`)."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.variables import VARIABLES_SINCE
@@ -29,6 +30,8 @@ class RunSpec:
     runtime: str  # its kind
     launch: Launch  # the project's start, with `--web`, `--route` and `--env`
     flags: RecordedFlags
+    config: ModelConfig  # the settings of its name
+    own_variables: Mapping[str, str]  # those that its files store
     # The rest is what applies, from all sources.
     variables: Mapping[str, str]
     secrets: tuple[str, ...]
@@ -38,19 +41,39 @@ class RunSpec:
     processes: int  # the most on a worker; 0: as many as fill its cores
     machine_version: int  # the state machine version from which every worker obeys its files
 
+    @property
+    def overridden(self) -> ModelConfig:
+        """The settings of the name that a flag of this version replaces."""
+        names = {*self.launch.env, *self.flags.access.secret_names}
+        counts = self.config.counts if any(self.flags.counts) else WorkerCounts()
+        return ModelConfig(
+            env={name: value for name, value in self.config.env.items() if name in names},
+            secrets=tuple(name for name in self.config.secrets if name in names),
+            workers=counts.wanted,
+            min_workers=counts.minimum,
+            max_workers=counts.maximum,
+        )
 
-def run_spec(runtime: str, files: RunFiles, flags: RecordedFlags) -> RunSpec:
-    """Combine the sources: a flag wins over model.toml. Raises InvalidArgument, OSError."""
-    variables = {**files.toml.env, **files.launch.env}
+
+def run_spec(runtime: str, files: RunFiles, flags: RecordedFlags, config: ModelConfig = NO_CONFIG) -> RunSpec:
+    """Combine the sources. A flag wins, then a setting of the name, then model.toml. Ports add up,
+    and the three worker counts come from one source. Raises InvalidArgument, OSError."""
+    launch, toml = files.launch, files.toml
+    secrets_of_name = [name for name in config.secrets if name not in launch.env]
+    secrets = tuple(dict.fromkeys([*flags.access.secret_names, *secrets_of_name]))
+    variables = {**toml.env, **config.env, **launch.env}
+    own_variables = {**toml.env, **launch.env}
     return RunSpec(
         runtime=runtime,
-        launch=files.launch,
+        launch=launch,
         flags=flags,
-        variables=variables,
-        secrets=flags.access.secret_names,
-        ports=flags.access.ports,
-        needs=flags.needs.before(files.toml.needs),
-        counts=flags.counts,
-        processes=files.toml.processes,
-        machine_version=max(files.toml.machine_version, VARIABLES_SINCE if variables else 0),
+        config=config,
+        own_variables=own_variables,
+        variables={name: value for name, value in variables.items() if name not in secrets},
+        secrets=secrets,
+        ports=tuple(sorted({*flags.access.ports, *config.network})),
+        needs=flags.needs.before(toml.needs),
+        counts=flags.counts.before(config.counts),
+        processes=toml.processes,
+        machine_version=max(toml.machine_version, VARIABLES_SINCE if own_variables else 0),
     )

@@ -220,8 +220,8 @@ class Removal(msgspec.Struct, AsDataclass, frozen=True):
     """What an undeploy deletes, and what stops working."""
 
     model: str
-    versions: list[int]  # empty if the node is too old to tell
-    also_deleted: list[str]  # accuracy | drift references | description
+    versions: list[int]  # empty if the name has only settings, or the node is too old to tell
+    also_deleted: list[str]  # accuracy | drift references | description | settings
     applications: list[str]  # those that call the model
     streams: list[str]  # those that call it, or one of these applications
     schedules: list[str] = []  # those that run it; only admins see other users'

@@ -14,6 +14,7 @@ from idunno.client.connection.base import Base
 from idunno.features.secrets import api
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.hosted.access import Access, checked_ports
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.variables import READ_AT_START, check_name, checked_variables
 from idunno.models.kinds import FoundModel, kind
 from idunno.models.runs.options import ProjectOptions
@@ -23,10 +24,11 @@ from idunno.wire.calls import Empty
 
 @dataclass(frozen=True, slots=True)
 class Provisions:
-    """What a deployer gives a version's code beside its files."""
+    """What a version's code gets beside its files, from its deployer and from its name."""
 
     access: Access
     env_file: api.SealedEnv
+    config: ModelConfig  # of the name
 
     def fingerprint(self, of_model: str) -> str:
         """The same model with another .env file is another deploy. The result is public."""
@@ -37,13 +39,18 @@ class Provisions:
     def check_source(self, source: str, followed: str = "") -> None:
         """A client stores what it fetches as its user's files, whoever has written it. `followed`:
         the alias in a cluster file. Raises PermissionDenied."""
-        if self.access and (followed or source.startswith("sdfs:")):
-            way = f"name its version, {source}" if followed else "fetch it with `idunno get`, and deploy your copy"
-            raise PermissionDenied(f"others may change {followed or source}, so it gets no secrets or ports: {way}")
+        if not followed and not source.startswith("sdfs:"):
+            return
+        way = f"name its version, {source}" if followed else "fetch it with `idunno get`, and deploy your copy"
+        refusal = f"others may change {followed or source}, so it gets no secrets or ports"
+        if self.access:
+            raise PermissionDenied(f"{refusal}: {way}")
+        if self.config.has_access:
+            raise PermissionDenied(f"{refusal}, which the settings of this name have: {way}")
 
 
 async def provisions_of(
-    client: Base, model: str, project: ProjectOptions, secrets: Sequence[str], ports: Sequence[int]
+    client: Base, model: str, project: ProjectOptions, secrets: Sequence[str], ports: Sequence[int], config: ModelConfig
 ) -> Provisions:
     """Checks them before anything is uploaded. Raises InvalidArgument, Incompatible, NotFound,
     OSError."""
@@ -55,16 +62,21 @@ async def provisions_of(
     access = Access(tuple(names), checked_ports(ports), tuple(values))
     if access:
         await client._check_upgraded(api.SINCE, "a version with secrets or a network")
+    await check_has_secrets(client, names)
+    sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values)) if values else api.SealedEnv()
+    return Provisions(access, sealed, config)
+
+
+async def check_has_secrets(client: Base, names: Sequence[str]) -> None:
+    """Raises NotFound unless the caller has set all of these."""
     known = (await client._call(api.SECRETS, Empty())).secrets if names else []
     if missing := sorted(set(names) - {secret.name for secret in known}):
         raise NotFound(f"you have no secret {some_of(missing)}: run `idunno secret set {missing[0]}`")
-    sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values)) if values else api.SealedEnv()
-    return Provisions(access, sealed)
 
 
 def check_variables(found: FoundModel, spec: RunSpec) -> None:
-    """Raises InvalidArgument if they are invalid, or if no code would read them."""
-    if not checked_variables(spec.variables) and not spec.secrets:
+    """Raises InvalidArgument if the version's own are invalid, or if no code would read them."""
+    if not checked_variables(spec.own_variables) and not spec.flags.access.secret_names:
         return
     if found.conversion is not None or not kind(found.runtime).runs_code:
         raise InvalidArgument(

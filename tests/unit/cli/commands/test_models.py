@@ -29,13 +29,13 @@ def test_deploy_says_which_options_a_new_version_lacks(
     idunno: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def settings(self: Cluster, name: str) -> ModelSettings:
-        return ModelSettings(name, 1, workers=2, weight=2.5, workers_min=1)
+        return ModelSettings(name, 1, batch_size=8, weight=2.5)
 
     monkeypatch.setattr(Cluster, "model_settings", settings)
     (tmp_path / "m.onnx").write_bytes(b"model")
     idunno.fake.world.model_story = [model("digits")]
-    told = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--workers", "1").err
-    assert "has --weight 2.5 --min-workers 1:" in told
+    told = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--batch-size", "1").err
+    assert "has --weight 2.5:" in told
 
 
 def test_a_deployment_that_stands_still_says_what_for(idunno: Terminal, tmp_path: Path) -> None:

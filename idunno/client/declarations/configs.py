@@ -1,0 +1,62 @@
+"""The step to a model's `config` table in a cluster file."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+from idunno.base.errors import ModelFailed
+from idunno.client.connection.base import Base, log, new_request
+from idunno.client.declarations.cluster_file import config_fields
+from idunno.client.declarations.steps import Change, Step, differences
+from idunno.features.config.api import ChangeConfig
+from idunno.features.config.client import config_of
+from idunno.features.config.client.methods import change_config
+from idunno.features.secrets.client.deploying import check_has_secrets
+from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, entries
+from idunno.scheduler.api.applications import StoredModel
+
+
+async def config_step(
+    client: Base, model: str, wanted: ModelConfig | None, stored: StoredModel | None, *, precedes_deploy: bool
+) -> Step | None:
+    """None without a table, or if the name has these settings. Raises Incompatible, NotFound."""
+    if wanted is None or wanted == (current := await config_of(client, model)):
+        return None
+    await client._check_upgraded(CONFIG_SINCE, "a file with a config table")
+    # A secret that the name has keeps its value, whoever applies the file.
+    new_secrets = tuple(name for name in wanted.secrets if name not in current.secrets)
+    of_version = stored.access.secret_names if stored is not None else ()  # after a transfer, these can be copied
+    await check_has_secrets(client, [name for name in new_secrets if name not in of_version])
+
+    kept = entries(wanted)
+    unset = tuple(key for key in entries(current) if key not in kept)
+    request = ChangeConfig(model, msgspec.structs.replace(wanted, secrets=new_secrets), new_request(), unset)
+    change = Change("change" if current else "add", "config", model, differences(_items(current), _items(wanted)))
+    return Step(change, partial(_store, client, request, precedes_deploy=precedes_deploy))
+
+
+def _items(config: ModelConfig) -> dict[str, object]:
+    """Its keys in the file, with one for each variable, to show only what differs."""
+    items: dict[str, object] = {}
+    for key, value in config_fields(config).items():
+        if isinstance(value, dict):
+            items |= {f"{key}.{name}": item for name, item in value.items()}
+        else:
+            items[key] = value
+    return items
+
+
+async def _store(client: Base, request: ChangeConfig, *, precedes_deploy: bool) -> None:
+    try:
+        await change_config(client, request, None)
+    except ModelFailed:
+        if not precedes_deploy:
+            raise
+        # The settings may be made for the new version, as with a renamed variable.
+        log.warning(
+            "warning: the serving version of %s does not load with the new settings, so it cannot restart or be "
+            "rolled back to; the new version follows",
+            request.model,
+        )

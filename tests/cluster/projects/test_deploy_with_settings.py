@@ -1,0 +1,100 @@
+"""Deploys and cluster files for a name that has settings, on a real node."""
+
+import shlex
+import tomllib
+
+import pytest
+
+import idunno
+from tests.cluster.harness import Cluster
+
+pytestmark = pytest.mark.cluster
+MODEL = """
+import os
+VALUES = [os.environ["LIMIT"], os.getenv("TOKEN")]
+def predict(batch: list):
+    return [VALUES for _ in batch]
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with idunno.connect(cluster.directory) as client:
+        client.set_secret("TOKEN", "first")
+        yield client
+        client.undeploy("m")
+
+
+@pytest.fixture
+def project(tmp_path):
+    (tmp_path / "project").mkdir()
+    (tmp_path / "project/model.py").write_text(MODEL)
+    return tmp_path / "project"
+
+
+def test_a_terminal_asks_before_it_drops_flags_and_its_command_keeps_them(cluster, client, project, monkeypatch):
+    def decline(prompt):
+        raise idunno.Cancelled("declined")
+
+    client.deploy("m", project, env={"LIMIT": "a 'b'"}, secrets=["TOKEN"], workers=1)
+    told = []
+    monkeypatch.setattr("idunno.cli.commands.deploy.can_ask", lambda: True)
+    monkeypatch.setattr("idunno.cli.commands.deploy.agree", decline)
+    monkeypatch.setattr("idunno.cli.commands.deploy.note", told.append)
+    with pytest.raises(Exception, match="declined"):
+        cluster.look("deploy", "m", str(project))
+
+    cluster.look(*shlex.split(told[-1].splitlines()[-1])[1:])
+    assert "version 2" in cluster.look("deploy", "m", str(project))
+    assert client.predict("m", [1]).outputs == [["a 'b'", "first"]]
+    assert client.model_settings("m").workers == 0
+    assert "env.LIMIT = a 'b'" in cluster.look("models", "m")
+    for key, refusal in (("workers", "has secrets"), ("secret", "have variables")):
+        client.set_config("m", unset=[key])
+        with pytest.raises(idunno.InvalidArgument, match=refusal):
+            client.predictor("m", local=True)
+
+
+def test_the_secrets_and_ports_of_a_name_count_as_those_of_a_version(client, project):
+    (project / "prod.env").write_text("KEY=hidden\n")
+    client.set_config("m", env_file=project / "prod.env", network=[5432])
+    client.put(project / "model.py", "model.py")
+    with pytest.raises(idunno.InvalidArgument, match=r"every user could read prod\.env"):
+        client.deploy("m", project)
+    with pytest.raises(idunno.InvalidArgument, match="a shadow would repeat"):
+        client.deploy("m", project, shadow=True)
+    with pytest.raises(idunno.PermissionDenied, match="others may change"):
+        client.deploy("m", "sdfs:model.py")
+    assert client.undeploy("m", dry_run=True).also_deleted == ["settings"]
+
+
+def test_a_config_table_is_declarative(client, project):
+    file = project.parent / "cluster.toml"
+
+    def apply(text, **options):
+        file.write_text(text)
+        return [(change.action, change.kind) for change in client.apply(file, **options)]
+
+    path, table = '[models.m]\npath = "project"\n', '[models.m.config]\nenv.LIMIT = "1"\nsecrets = ["TOKEN"]\n'
+    with pytest.raises(idunno.NotFound, match="no secret ABSENT"):
+        apply(table.replace("TOKEN", "ABSENT"), dry_run=True)
+    assert apply(path + table, dry_run=True) == [("add", "config"), ("add", "model")]
+    assert apply(table) == [("add", "config")]
+    assert tomllib.loads(client.export()) == tomllib.loads(table)
+    assert apply(table, prune=True) == []
+    assert apply("", prune=True, dry_run=True) == [("remove", "model")]
+    assert apply(path + table) == [("add", "model")]
+    assert apply(path + table) == apply(path) == apply(client.export()) == []
+
+    # The serving version cannot load with the renamed variable.
+    client.set_secret("TOKEN", "second")
+    (project / "model.py").write_text(MODEL.replace("LIMIT", "MOST"))
+    assert apply(path + table.replace("LIMIT", "MOST")) == [("change", "config"), ("change", "model")]
+    assert client.config("m").config.env == {"MOST": "1"}
+    assert client.predict("m", [1]).outputs == [["1", "first"]]

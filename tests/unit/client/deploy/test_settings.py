@@ -1,0 +1,109 @@
+"""How a version's flags, its name's settings and its model.toml combine."""
+
+import subprocess
+
+import msgspec
+import pytest
+
+from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.client.declarations.cluster_file import read, write
+from idunno.client.deploy.announcing import settings_note
+from idunno.client.deploy.dropped import dropped_counts, dropped_flags, dropped_warning
+from idunno.features.replicas.client import choice_for
+from idunno.features.secrets.api import SealedEnv
+from idunno.features.secrets.client.deploying import Provisions
+from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig
+from idunno.models.hosted.replication import SINGLE, WorkerCounts
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.repositories import Choices
+from idunno.models.kinds.run_files import RunFiles
+from idunno.models.projects.find import find_project
+from idunno.models.runs.options import ProjectOptions
+from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.models.runs.supplied import unsupplied
+
+
+def spec(config=NO_CONFIG, toml=b"", access=NO_ACCESS, counts=(), runtime="web", **launch):
+    files = RunFiles({ENTRY: msgspec.json.encode({"launch": launch}), "model.toml": toml}.get)
+    return run_spec(runtime, files, RecordedFlags(access, counts=WorkerCounts(*counts)), config)
+
+
+def test_a_flag_wins_over_a_setting_which_wins_over_model_toml():
+    config = ModelConfig(env={"A": "name", "B": "name"}, secrets=("D", "E"), network=(443,), min_workers=2)
+    toml = b'env = {A = "toml", B = "toml", C = "toml", D = "toml"}'
+    found = spec(config, toml, Access(ports=(5432,)), counts=[1], env={"A": "flag", "E": "flag"})
+    assert found.variables == {"A": "flag", "B": "name", "C": "toml", "E": "flag"}
+    assert (found.secrets, found.ports, found.counts) == (("D",), (443, 5432), (1, 0, 0))
+    used, overridden = settings_note("m", found).split(";")
+    assert all(key in used for key in ("env.B", "secret.D", "network.443"))
+    assert all(key in overridden and key not in used for key in ("env.A", "secret.E", "min-workers"))
+
+
+def test_settings_that_a_kind_ignores_are_named():
+    note = settings_note("m", spec(ModelConfig(env={"A": "1"}, workers=2), runtime="onnx"))
+    assert note.endswith("uses workers; a model of kind onnx has no use for env.A")
+
+
+def test_the_counts_of_the_name_promise_replicas_and_stay_out_of_the_version():
+    choice = choice_for(spec(ModelConfig(workers=3)), was_replicated=True)
+    assert (choice.replication, choice.counts, choice.warning) == (SINGLE, (0, 0, 0), "")
+    assert "because of `config --workers 3`" in choice.note
+
+
+@pytest.mark.parametrize("value", ["", "a b", "it's $HOME `x`", "é\t'\\\n\x1b"])
+def test_a_shell_reads_the_advised_command_as_the_dropped_flags(value):
+    old = spec(access=Access(("S",), (443,), ("F", "G")), env={"A": value}, route="/p")
+    text, command = dropped_warning("m", dropped_flags(old, spec(), "my app/.env")).split("\n\n")
+    words = subprocess.check_output(["bash", "-c", f"printf '%s|' {command}"]).decode()
+    assert words == f"idunno|config|m|--env|A={value}|--secret|S|--env-file|my app/.env|--network|443|"
+    assert "repeat `--route /p`" in text
+
+
+def test_what_the_name_supplies_is_not_dropped():
+    old = spec(access=Access(("S",), (443,), ("F",)), env={"A": "1", "B": "2", "C": "3"})
+    new = spec(ModelConfig(env={"F": ""}, secrets=("A", "S"), network=(443,)), b'env = {B = "2", C = "4"}')
+    assert [one.value for one in dropped_flags(old, new, "FILE")] == ["C=3"]
+    assert dropped_counts(WorkerCounts(2), WorkerCounts(), WorkerCounts(3)) == []
+
+
+def test_no_setting_is_advised_that_the_new_flags_would_override():
+    dropped = dropped_counts(WorkerCounts(2, 1), WorkerCounts(2), WorkerCounts(0, 1))
+    assert dropped_warning("m", dropped).endswith("repeat `--min-workers 1`")
+
+
+@pytest.mark.parametrize("config", [ModelConfig(secrets=("S",)), ModelConfig(network=(443,))])
+def test_a_source_that_others_may_change_gets_nothing_of_the_name(config):
+    provisions = Provisions(NO_ACCESS, SealedEnv(), config)
+    provisions.check_source("models:/m/1")
+    for source in (["sdfs:m.py"], ["models:/m/1", "models:/m@best"]):
+        with pytest.raises(PermissionDenied):
+            provisions.check_source(*source)
+
+
+def test_settings_hide_warnings_and_change_no_file(tmp_path):
+    (tmp_path / "app.py").write_text("import flask\napp = flask.Flask(__name__)\n")
+    (tmp_path / "Dockerfile").write_text("ENV MODE=fast API_KEY=abc OTHER=1\nCMD gunicorn --env X=1 app:app\n")
+    (tmp_path / ".env").write_text('# OLD=1\nAPI_KEY="ab\ncd=="\n')
+    config = ModelConfig(env={"MODE": "slow", "X": "1"}, secrets=("API_KEY",))
+    plain, found = (find_project(tmp_path, "", Choices(), ProjectOptions(config=one)) for one in (NO_CONFIG, config))
+    assert found.files == plain.files
+    assert plain.unused_env_file
+    [warning] = unsupplied(found.warnings, config)
+    assert "OTHER" in warning
+
+
+def test_a_config_table_is_read_as_the_cluster_stores_it_and_written_back():
+    file = read(b'[models."a.b".config]\nmemory = "2 GB"\nnetwork = [9, 1, 9]\nhosts = ["A.example."]\nenv.A = ""')
+    assert file.models["a.b"].config == ModelConfig(
+        env={"A": ""}, network=(1, 9), memory=2 * 10**9, hosts=("a.example",)
+    )
+    assert read(write(file).encode()) == file
+
+
+@pytest.mark.parametrize(
+    "line", ["host = []", "memory = 2", 'memory = "x"', "public = true", "env.A = 1", "workers = -1"]
+)
+def test_a_bad_config_table_is_refused(line):
+    with pytest.raises(InvalidArgument, match=r"models\.m\.config"):
+        read(f"[models.m.config]\n{line}".encode())
