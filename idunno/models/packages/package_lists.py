@@ -309,15 +309,18 @@ def tables_of(value: Any) -> list[dict[str, Any]]:
     return [{"version": value}] if isinstance(value, str) else value if isinstance(value, list) else [value]
 
 
+def _python_marker(constraint: str) -> str:
+    conditions = []
+    for sign, version in _bounds(constraint):
+        variable = "python_full_version" if version.count(".") > 1 else "python_version"
+        conditions.append(f'{variable} {sign} "{version}"')
+    return " and ".join(conditions)
+
+
 def from_table(name: str, table: Mapping[str, Any], file: Path, indexes: Sequence[Mapping[str, str]] = ()) -> Listed:
     """From a dependency of Poetry or Pipenv."""
     extras = f"[{','.join(table['extras'])}]" if table.get("extras") else ""
-    pythons = (
-        " and ".join(
-            f'python_{"full_" * (version.count(".") > 1)}version {sign} "{version}"' for sign, version in _bounds(one)
-        )
-        for one in re.split(r"\|+", table.get("python", ""))
-    )
+    pythons = map(_python_marker, re.split(r"\|+", table.get("python", "")))
     markers = [table.get("markers", ""), " or ".join(pythons)]
     markers += [f'sys_platform == "{table["platform"]}"'] if "platform" in table else []
     markers += [f"{key} {table[key]}" for key in ("sys_platform", "platform_system", "os_name") if key in table]

@@ -196,7 +196,8 @@ class _Module:
                     self._factories.add(node.name)
                 case ast.FunctionDef() if scope is self._tree and "return" in self._apps_of(node):
                     self._factories.add(node.name)
-                    self._calls += [f"{node.name}()"] * (len(node.args.args) == len(node.args.defaults))
+                    if len(node.args.args) == len(node.args.defaults):
+                        self._calls.append(f"{node.name}()")
                 case ast.Return(ast.expr() as value) if self._is_app(value, apps):
                     apps["return"] = False
                 case ast.Assign([ast.Tuple(targets)], ast.Tuple(values)) if len(targets) == len(values):

@@ -60,7 +60,9 @@ def only_model(
     left_out = {name: "not part of the model" for name, path in folder.files.items() if path not in sent}
     notes = [f"serving the model {models[0]}", *(note for note in found.notes if "for a single file" not in note)]
     scripts = [name for name in left_out if name.endswith(".py")]
-    warnings = [f"{models[0]} is served without any preprocessing in {some_of(scripts, 3)}: {EXPECT}"] * bool(scripts)
+    warnings = []
+    if scripts:
+        warnings.append(f"{models[0]} is served without any preprocessing in {some_of(scripts, 3)}: {EXPECT}")
     return replace(found, files=list(files.values()), notes=notes, left_out=left_out, warnings=warnings)
 
 

@@ -139,7 +139,7 @@ def _conflicts(causes: Iterable[Any]) -> dict[str, list[Demand]]:
 
 
 def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
-    pins = [pin + " (in any release)" * (not fitting.releases(name)) for name, pin in lacking.items()]
+    pins = [pin if fitting.releases(name) else f"{pin} (in any release)" for name, pin in lacking.items()]
     texts = (", ".join(pins), *(some_of(list(lacking), most) for most in range(len(pins), -1, -1)))
     listed = next(text for text in texts if len(text) <= LISTED_CHARACTERS_MAX)
     return f"the workers' index has no wheel that works on {PYTHON} for {listed}"

@@ -106,7 +106,8 @@ class Resolver:
         except ModelFailed as error:
             more = f"; with wheels/ alone: {alone}" if alone.partition(" | ")[0] not in str(error) else ""
             is_final = not pins and (isinstance(error, Unresolvable) or _nothing_fits(lines))
-            more += "; --relax may find releases that fit" * (is_final and not isinstance(error, Unresolvable))
+            if is_final and not isinstance(error, Unresolvable):
+                more += "; --relax may find releases that fit"
             raise (Unresolvable if is_final else ModelFailed)(f"{error}{more}") from error
 
     async def _download(

@@ -2,17 +2,24 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.client.engines import trust
+from idunno.models.hosted.config import NO_CONFIG
 from idunno.models.kinds import BUILT_IN, ENTRY
 from idunno.scheduler.api.applications import ModelSettings, StoredModel
 from idunno.scheduler.api.calls import FileVersion
 from idunno.sdfs.core.block_id import block_id
 
 WITHOUT_CODE = {"xgboost", "lightgbm", "catboost", "onnx", "sparkml"}
+
+
+@pytest.fixture(autouse=True)
+def no_settings(monkeypatch):
+    monkeypatch.setattr("idunno.client.engines.trust.config_of", AsyncMock(return_value=NO_CONFIG))
 
 
 @pytest.fixture
