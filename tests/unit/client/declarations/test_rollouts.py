@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.compat import STRICT_REFUSAL
-from idunno.client.declarations.rollouts import FILE, Verdict, decide
+from idunno.client.declarations.rollouts import Verdict, decide
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.coordinator.state_machine.state.deploy_history import REMEMBERED
+from idunno.scheduler.api.calls import FROM_FILE
 from idunno.scheduler.handlers.applications import _history
 from tests.support.state_machine import N1, SYSTEM, World, block, machine_from, snapshot_of
 
@@ -24,7 +25,7 @@ class Model:
         self.files = (ModelFile("m.onnx", "m", self.world.put("m"), 10, (block("x"),)),)
         self.deploy("a")
 
-    def deploy(self, fingerprint, canary=None, *, followed=FILE + ALIAS, error=""):
+    def deploy(self, fingerprint, canary=None, *, followed=FROM_FILE + ALIAS, error=""):
         settings = 0, 0, 1_000, 0, 0, (N1,), canary
         done = self.world.do(c.Deploy("m", "onnx", self.files, *settings, fingerprint=fingerprint, followed=followed))
         self.world.do(c.ReportWorker("m", done.version, N1, error, is_final=bool(error)), SYSTEM)
@@ -82,7 +83,9 @@ def test_version_that_is_brought_back_by_hand_is_no_longer_rejected(model, again
     assert model.verdict("a") == model.verdict("b") == DEPLOY
 
 
-@pytest.mark.parametrize(("followed", "ends"), [(FILE + ALIAS, True), (FILE, True), ("models:/churn@other", False)])
+@pytest.mark.parametrize(
+    ("followed", "ends"), [(FROM_FILE + ALIAS, True), (FROM_FILE, True), ("models:/churn@other", False)]
+)
 def test_moving_back_ends_only_a_rollout_that_apply_began(model, followed, ends):
     model.deploy("b", 10, followed=followed)
     assert model.verdict("a").ends_rollout == ends
@@ -92,7 +95,7 @@ def test_hotfix_stays_until_the_alias_moves(model):
     model.deploy("fix", followed="")
     assert "has not moved" in model.verdict("a").why_not
     assert model.verdict("b") == model.verdict("a", alias="") == DEPLOY
-    model.deploy("pinned in the file", followed=FILE)
+    model.deploy("pinned in the file", followed=FROM_FILE)
     assert model.verdict("a") == DEPLOY
 
 
