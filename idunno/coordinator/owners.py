@@ -81,6 +81,14 @@ def reserved_owners(machine: ClusterStateMachine) -> list[UserRecord]:
     return reserved
 
 
+def always_reserved(machine: ClusterStateMachine) -> list[UserRecord]:
+    """The reservations without which a new cluster would delete settings or their secrets."""
+    owners = {owner for model, owner in model_owners(machine).items() if machine.configs.of(model).secrets}
+    owners |= {record.owner for record in machine.registry.all_versions() if record.custody}
+    owners |= set(machine.configs.claims().values())
+    return [user for user in reserved_owners(machine) if user.name in owners]
+
+
 def left_out_access(machine: ClusterStateMachine) -> dict[str, list[Any]]:
     """The logins and HTTP keys that a new cluster with a new CA lacks, as in JSON. An owner that
     the roster does not list counts as a login."""

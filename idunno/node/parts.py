@@ -275,7 +275,7 @@ class Parts:
         self.secret_keys = KeyRing(self.context)
         secrets = SecretService(self.context, self.secret_keys, lambda *key: self.agent.host(*key))
         self.model_logs = ModelLogService(self.context, secrets.to_mask)
-        ConfigService(self.context, secrets)
+        ConfigService(self.context, secrets, lambda *key: self.agent.host(*key))
         unconfined = self.user_code.of_models.unconfined if self.user_code.of_models else ""
         settings = ClusterSettings(self.context, secrets, lambda *key: self.agent.host(*key), unconfined)
         self.agent: Agent = Agent(

@@ -70,10 +70,16 @@ def recover(
     def agree(report: Report) -> bool:
         if not settings().json:
             _show(report)
-            if report.owners and not reserve_names:
+            if report.always_reserved:
                 note(
-                    f"whoever logs in first as {some_of(report.owners, SHOWN_MAX)} gets all that the name owns; "
-                    "--reserve-names keeps these names for their users"
+                    f"{some_of(report.always_reserved, SHOWN_MAX)} own settings that a free name would lose, so these "
+                    "names are reserved: `idunno token new --role user --name NAME` lets one log in"
+                )
+            free = [name for name in report.owners if name not in report.always_reserved]
+            if free and not reserve_names:
+                note(
+                    f"whoever logs in first as {some_of(free, SHOWN_MAX)} gets all that the name owns, "
+                    "and its secrets are deleted; --reserve-names keeps these names for their users"
                 )
         if dry_run or yes:
             return not dry_run

@@ -42,7 +42,7 @@ def changes_of(machine: MachineState, command: c.Command, actor: Actor) -> list[
     rule = RULES.get(type(command))
     if rule is None or (actor.role is Role.NODE and isinstance(command, _UPKEEP)):
         return []
-    implied = _granted_by(command, machine, actor) if isinstance(command, Transfer) else ()
+    implied = _moved_access(command, machine, actor) if isinstance(command, Transfer) else ()
     return [*rule(command, machine), *implied]
 
 
@@ -201,12 +201,15 @@ def _transfer(command: Transfer, machine: MachineState) -> Iterator[RecordChange
             yield RecordChange(f"{kind}.transfer", name, f"from {command.owner} to {command.to}", command.owner)
 
 
-def _granted_by(command: Transfer, machine: MachineState, actor: Actor) -> Iterator[RecordChange]:
+def _moved_access(command: Transfer, machine: MachineState, actor: Actor) -> Iterator[RecordChange]:
     models = [
         name for kind, name in command.objects if kind == MODEL and can_transfer(machine, kind, name, command.owner)
     ]
     if ports := trust.ungranted(machine, command.to, hand_over.ports_to_move(machine, models, command.owner, actor)):
         yield from _grant_ports(c.GrantPorts(command.to, tuple(ports)), machine)
+    for one in hand_over.access_to_move(machine, command, actor):
+        detail = f"secrets and ports of version {one.version}, from {command.owner} to {command.to}"
+        yield RecordChange("model.transfer", one.model, detail, command.owner)
 
 
 def _share(command: Share, machine: MachineState) -> Iterator[RecordChange]:

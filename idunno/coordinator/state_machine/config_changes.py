@@ -12,7 +12,14 @@ from idunno.coordinator.state_machine.machine_state import Caller, Handlers, Mac
 from idunno.coordinator.state_machine.ownership import first_owners, owner_of
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, SetConfig
-from idunno.coordinator.state_machine.schema.records import MOVED, NOT_CONFIGURED, Configured, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import (
+    KEPT,
+    MOVED,
+    NOT_CONFIGURED,
+    Configured,
+    ModelRecord,
+    deployer_of,
+)
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
@@ -36,7 +43,8 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     if config == old.config and not secrets:
         return Done(changed=False)
     owner, *co_owners = _owners(machine, command, actor)
-    is_by_user = not actor.may(Role.ADMIN) and (bool(secrets) or config.for_code != old.config.for_code)
+    reaches_code = bool(secrets) or config.for_code != old.config.for_code
+    is_by_user = reaches_code and not actor.may(Role.ADMIN)
     overruled = [one for one in machine.registry.versions(model) if is_by_user and _is_anothers(one, actor)]
 
     trust.check_user(machine, actor.name)
@@ -49,9 +57,8 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     if claimed_by and not config:
         machine.forget_name(model)
         return Done()
-    machine.configs.put(
-        ConfigRecord(model, config, claimed_by, (is_by_user or old.is_by_user) and bool(config.for_code))
-    )
+    has_user_values = bool(config.for_code) and (is_by_user or old.is_by_user)
+    machine.configs.put(ConfigRecord(model, config, claimed_by, has_user_values))
     for user in co_owners:
         machine.shares.share(MODEL, model, user)
     _store_secrets(machine, old, config, secrets)
@@ -68,7 +75,10 @@ def configure_versions(machine: MachineState, model: str) -> None:
     config = machine.configs.of(model)
     for record in machine.registry.versions(model):
         overruled_by = record.configured.overruled_by if config.for_code else ""
-        configured = Configured(True, config.network, config.counts, overruled_by) if config else NOT_CONFIGURED
+        has_varied = bool(config.for_code) or record.configured.has_varied
+        configured = Configured(bool(config), config.network, config.counts, overruled_by, has_varied)
+        if configured == NOT_CONFIGURED:
+            configured = NOT_CONFIGURED  # a snapshot omits only the default itself
         machine.registry.update(replace(record, configured=configured))
     trust.enforce_on(machine, machine.registry.versions(model))
 
@@ -100,9 +110,14 @@ def _check_running(machine: MachineState, old: ConfigRecord, config: ModelConfig
         version = f"version {record.version} of {old.model}"
         if record in overruled:
             has = "a GPU" if record.needs.gpu else f"secrets of {deployer_of(record)}"
+            how = (
+                f" to run `idunno owner transfer --all-of {deployer_of(record)} --to {record.owner}`"
+                if record.custody == KEPT
+                else ""
+            )
             raise PermissionDenied(
                 f"{version} has {has}, so you may not change its variables, secrets or ports: "
-                "ask an admin, or deploy a version yourself first"
+                f"ask an admin{how}, or deploy a version yourself first"
             )
         if config.has_access and not old.config.has_access and (why := trust.why_no_access(record)):
             raise PermissionDenied(f"{version} cannot have secrets or ports, because {why}")

@@ -24,7 +24,15 @@ from idunno.coordinator.state_machine.schema.records import (
     held_input,
 )
 from idunno.coordinator.state_machine.schema.results import Done
-from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, FILE, JOB, MODEL, SCHEDULE, Transfer
+from idunno.coordinator.state_machine.schema.team_commands import (
+    ACCESS,
+    APPLICATION,
+    FILE,
+    JOB,
+    MODEL,
+    SCHEDULE,
+    Transfer,
+)
 from idunno.coordinator.state_machine.state.secrets import holder_of
 from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.wire.calls import Actor, Role
@@ -40,7 +48,9 @@ def public_owners(machine: MachineState, model: str) -> tuple[str, ...]:
     give it to such a user, so after an owner's transfer that user must deploy a version first."""
     record, share = machine.registry.find(model), machine.shares.of(MODEL, model)
     owner = owner_of(machine, MODEL, model)
-    if share.addresses[-1:] == (owner,) and (record is None or record.version >= share.accepted_version):
+    has_moved = share.addresses[-1:] == (owner,)
+    is_accepted = record is None or record.version >= share.accepted_version
+    if has_moved and is_accepted:
         return share.addresses
     is_own = not share.owners or (record is not None and deployer_of(record) == owner)
     return (owner,) if owner and is_own else ()
@@ -62,7 +72,7 @@ def ports_to_move(machine: MachineState, models: Iterable[str], owner: str, acto
         for record in _moving_versions(machine, model, owner):
             if record.custody or (moves_access(machine, actor) and _has_access_of(record, owner)):
                 ports.update(record.access.ports)
-    if trust.is_user(machine, owner):  # a transfer returns no port that an admin has taken away
+    if trust.is_user(machine, owner):  # a revoked user has no grant to compare with
         ports.difference_update(trust.ungranted(machine, owner, ports))
     return sorted(ports)
 
@@ -77,6 +87,20 @@ def outlasting_versions(machine: MachineState, user: str) -> list[ModelRecord]:
         for record in trust.versions_of(machine, user)
         if record.owner != user and not record.denied and record in machine.versions_in_use(record.model)
     ]
+
+
+def lent_versions(machine: MachineState, user: str) -> list[ModelRecord]:
+    """The kept versions of others that have this user's secrets or ports."""
+    others = (record for record in machine.registry.all_versions() if record.owner != user)
+    return [record for record in others if _has_access_of(record, user) and record.custody != MOVED]
+
+
+def access_to_move(machine: MachineState, command: Transfer, actor: Actor) -> list[ModelRecord]:
+    """The versions that the command's ACCESS objects name."""
+    models = {name for kind, name in command.objects if kind == ACCESS}
+    if not models or not moves_access(machine, actor):
+        return []
+    return [one for one in lent_versions(machine, command.owner) if one.model in models and one.owner == command.to]
 
 
 def on_revoked(machine: MachineState, user: str) -> None:
@@ -116,7 +140,12 @@ def _transfer(machine: MachineState, command: Transfer, caller: Caller) -> Done:
             machine.namespace.transfer(name, owner, to)
     if jobs := [name for kind, name in objects if kind == JOB]:
         _transfer_jobs(machine, jobs, owner, to)
-    return Done(changed=bool(objects))
+    lent = access_to_move(machine, command, caller.actor)
+    for record in lent:
+        _take_custody(machine, record, MOVED)
+    if lent:
+        trust.enforce(machine, to)
+    return Done(changed=bool(objects or lent))
 
 
 def _grant_ports(machine: MachineState, models: list[str], command: Transfer, actor: Actor) -> None:

@@ -12,7 +12,7 @@ from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine import fitting, hand_over, trust
 from idunno.coordinator.state_machine.config_changes import configure_versions
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
-from idunno.coordinator.state_machine.ownership import first_owners
+from idunno.coordinator.state_machine.ownership import first_owners, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
@@ -91,6 +91,12 @@ def _checked_against_settings(machine: MachineState, command: c.Deploy, deployer
         raise Conflict(
             f"{claimed_by} has given the name {model} settings (`idunno config {model}`): deploy with `--keep-owner` "
             f"to accept them, or delete them with `idunno undeploy {model}`"
+        )
+    takes_over = not command.keep_owner and not claimed_by and deployer != owner_of(machine, MODEL, model)
+    if takes_over and machine.configs.record(model).is_by_user and (command.access.secret_names or command.needs.gpu):
+        raise Conflict(
+            f"a user's variables (`idunno config {model}`) could misuse your secrets or the GPU: unset them, "
+            "or deploy with `--keep-owner` to accept them"
         )
     is_indirect = trust.is_indirect(machine, command, deployer)
     if is_indirect and machine.configs.of(model).has_access:

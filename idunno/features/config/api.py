@@ -30,6 +30,7 @@ class ConfigInfo(msgspec.Struct, AsDataclass, frozen=True):
     version: int  # 0: none is deployed
     config: ModelConfig  # only those of the name
     settings: list[Setting]
+    failures: list[str] = []  # where the model does not load with them; only its owners and admins get these
 
 
 class StoredConfig(msgspec.Struct, frozen=True):

@@ -71,6 +71,8 @@ def config(model: str, **options: Unpack[_Changes]) -> None:
     else:
         info = work(lambda cluster: cluster.config(model))
     result(info, lambda: _show(info))
+    if info.failures:
+        note(f"warning: not all of this applies: {info.failures[0]}")
 
 
 def _show(info: ConfigInfo) -> None:

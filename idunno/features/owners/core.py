@@ -21,11 +21,31 @@ def of_share(machine: MachineState, models: Sequence[str], user: str) -> Iterato
         yield f"{user} may deploy {some_of(with_secrets)}, and so can read the secrets in the settings"
 
 
+def of_grant(user: str, ports: Sequence[int]) -> str:
+    return f"{user} is granted port {port_list(ports)}, as by `idunno network grant`, so that no model stops"
+
+
+def grants_for(machine: MachineState, versions: Sequence[ModelRecord]) -> dict[str, tuple[int, ...]]:
+    """The ports that each owner lacks for those of the versions that are in use."""
+    lacking: dict[str, set[int]] = {}
+    for version in versions:
+        was_stopped = bool(version.denied) and not version.custody  # and not by the deployer's revocation
+        if (
+            not was_stopped
+            and trust.is_user(machine, version.owner)
+            and version in machine.versions_in_use(version.model)
+        ):
+            lacking.setdefault(version.owner, set()).update(
+                trust.ungranted(machine, version.owner, version.access.ports)
+            )
+    return {user: tuple(sorted(ports)) for user, ports in lacking.items() if ports}
+
+
 def of_transfer(machine: MachineState, models: Sequence[str], owner: str, to: str, actor: Actor) -> Iterator[str]:
     """Call this before the transfer."""
     yield from of_share(machine, models, to)
-    if ports := port_list(trust.ungranted(machine, to, hand_over.ports_to_move(machine, models, owner, actor))):
-        yield f"{to} is granted port {ports}, as by `idunno network grant`, because these models use it"
+    if ports := trust.ungranted(machine, to, hand_over.ports_to_move(machine, models, owner, actor)):
+        yield of_grant(to, ports)
     if co_owners := sorted({user for model in models for user in machine.shares.of(MODEL, model).users} - {owner, to}):
         yield f"the shares with {some_of(co_owners)} remain: see `idunno owner ls {to}`"
     used = [version for model in models for version in machine.versions_in_use(model)]

@@ -8,12 +8,14 @@ from itertools import islice
 from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.text import some_of
 from idunno.coordinator.api import ByUser
 from idunno.coordinator.owners import model_owners, transfer, transfer_files
-from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine import hand_over, permissions
 from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, family, owner_of
-from idunno.coordinator.state_machine.schema.commands import SINCE
+from idunno.coordinator.state_machine.schema.commands import SINCE, GrantPorts
 from idunno.coordinator.state_machine.schema.team_commands import (
+    ACCESS,
     APPLICATION,
     JOB,
     MODEL,
@@ -101,6 +103,8 @@ class OwnerService:
         await self._node.cluster.read(left_s(call))
         if not is_all:
             return selection.result([*filter(None, warnings), *self._not_covered(call.request, to)])
+        if hand_over.moves_access(self._node.machine, call.actor):
+            warnings += await self._keep_lent_versions(call, owner, to)
         lent = await self._schedules.running_as(owner)
         # A run can replace only its own user's results. They follow when the schedule is accepted.
         outputs = tuple(settings.spec.dataset.output for settings in lent)
@@ -112,12 +116,26 @@ class OwnerService:
             to,
             lambda name: not ((SDFS + name).startswith(outputs) and is_output_name(name)),
         )
-        if not (files or selection.objects or self._node.machine.roster.user(owner) or owner.endswith("@local")):
+        if not (
+            files or warnings or selection.objects or self._node.machine.roster.user(owner) or owner.endswith("@local")
+        ):
             raise NotFound(f"there is no user {owner[:80]!r}: see `idunno users`")
         warnings += [
             _still_runs(settings) for settings in lent if (SCHEDULE, settings.spec.name) not in selection.objects
         ]
         return selection.result([*filter(None, warnings), *self._left_with(owner)], files)
+
+    async def _keep_lent_versions(self, call: Call[ChangeOwner], deployer: str, to: str) -> list[str]:
+        """Prepare the versions that a leaving user has deployed for others. Returns warnings."""
+        machine, warnings = self._node.machine, []
+        lent = hand_over.lent_versions(machine, deployer)
+        for user, ports in core.grants_for(machine, lent).items():
+            await self._node.cluster.propose(GrantPorts(user, ports), actor=call.actor, timeout_s=left_s(call))
+            warnings.append(core.of_grant(user, ports))
+        if models := sorted({version.model for version in lent if version.owner == to}):
+            await transfer(self._node.cluster, call.actor, [(ACCESS, model) for model in models], deployer, to)
+            warnings.append(f"the secrets and ports with which {deployer} has deployed {some_of(models)} move to {to}")
+        return warnings
 
     async def _share(self, call: Call[ChangeOwner], *, remove: bool) -> OwnerChange:
         selection, user = await self._select(call), call.request.user

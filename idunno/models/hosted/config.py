@@ -149,8 +149,8 @@ def checked(config: ModelConfig) -> ModelConfig:
 def _check_counts(counts: WorkerCounts) -> None:
     if min(counts) < 0 or max(counts) > WORKERS_MAX:
         raise InvalidArgument(f"a count of workers must be 1 to {WORKERS_MAX}")
-    if 0 < counts.maximum < counts.minimum:
-        raise InvalidArgument(f"at least {counts.minimum} and at most {counts.maximum} workers is impossible")
+    if 0 < counts.maximum < max(counts):
+        raise InvalidArgument(f"{max(counts)} workers and at most {counts.maximum} is impossible: change or unset one")
 
 
 def _check_host(host: str) -> None:

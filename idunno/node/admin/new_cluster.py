@@ -30,7 +30,7 @@ from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import Succession
 from idunno.coordinator.backup_file import Keys
-from idunno.coordinator.owners import reserved_owners, revoked_users
+from idunno.coordinator.owners import always_reserved, reserved_owners, revoked_users
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord
@@ -100,9 +100,8 @@ def create_identity(
 ) -> NewCluster:
     """Make the identity of the new cluster. This changes `machine` into its first state. Without
     `authority`, revoked names stay revoked, and `reserve_names` reserves those of owners."""
-    chosen = authority or Keys(
-        *make_ca(), users=[*revoked_users(machine), *(reserved_owners(machine) if reserve_names else ())], tokens=[]
-    )
+    reserved = reserved_owners if reserve_names else always_reserved
+    chosen = authority or Keys(*make_ca(), users=[*revoked_users(machine), *reserved(machine)], tokens=[])
     text, token_id, secret_hash = make_token(fingerprint(chosen.ca_pem))
     at_ms = now_ms()
     new = NewCluster(

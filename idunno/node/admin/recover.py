@@ -22,7 +22,7 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
 from idunno.consensus.core.quorum import majority
 from idunno.coordinator.api import HELLO, Hello, HelloResponse, Succession
-from idunno.coordinator.owners import left_out_access, reserved_owners
+from idunno.coordinator.owners import always_reserved, left_out_access, reserved_owners
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord, VersionRecord
 from idunno.node.admin import identity_switch, new_cluster
@@ -82,6 +82,7 @@ class Report(msgspec.Struct, frozen=True):
     blocks_unnamed: int  # nothing refers to them: deleted, never finished, or their entries are missing
     users: list[str]  # who must log in again, or needs a new key
     owners: list[str] = []  # the names that own something, and are not revoked
+    always_reserved: list[str] = []  # those of them whose names are reserved without --reserve-names too
 
 
 @dataclass(slots=True)
@@ -223,6 +224,7 @@ async def _report(
         blocks_unnamed=sum(block not in machine.references for block in held),
         users=[user.name for user in machine.roster.users() if user.fingerprint],
         owners=[user.name for user in reserved_owners(machine)],
+        always_reserved=[user.name for user in always_reserved(machine)],
     )
 
 

@@ -63,7 +63,7 @@ class SizeLimit(str):
 
 
 async def exceeded_limit(
-    pid: int, folder: str, limits: Limits, exempt_bytes: Callable[[], int], own_limit: Callable[[], int] = int
+    pid: int, folder: str, limits: Limits, exempt_bytes: Callable[[], int], own_limit: Callable[[], int]
 ) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting.
     `own_limit`: its model's, of memory. The node can bear a late check of that one."""

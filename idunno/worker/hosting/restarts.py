@@ -81,6 +81,11 @@ class Restarts:
         return self.is_replacing or self._outdated() is not None
 
     @property
+    def is_untried(self) -> bool:
+        """Whether the settings have changed, and no load has tried them yet."""
+        return not self.error and self._source.revision(self._key) not in (None, self._working.id)
+
+    @property
     def settings(self) -> ProcessSettings:
         """The last ones that worked, or else those at the set-up."""
         return self._working.settings

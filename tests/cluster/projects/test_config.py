@@ -72,6 +72,7 @@ def test_settings_last_and_change_under_load(cluster, admin, project, tmp_path):
         with pytest.raises(idunno.ModelFailed, match="many"):
             admin.set_config("m", env={"LIMIT": "many"})
         assert ask(admin, "m")["limit"] == 4
+        assert admin.config("m").failures
         admin.set_config("m", unset=["env.LIMIT"], workers=2)
         assert ask(admin, "m")["limit"] == 1
     until(lambda: len(admin.model("m").workers) == 2, "a second worker")
@@ -117,8 +118,14 @@ def test_a_hand_over_restarts_nothing_and_its_recipient_can_keep_and_change_the_
         ada.set_secret("TOKEN", "of ada")
         ada.deploy("hers", project, secrets=["TOKEN"], workers=1)
         before = ask(ada, "hers")
+        bea.set_config("shared", workers=1)
+        bea.share("shared", user="ada")
+        admin.grant_network("ada", [5432])
+        ada.deploy("shared", project, secrets=["TOKEN"], network=[5432])
+        shared = ask(ada, "shared")
         admin.transfer(all_of="ada", to="bea")
-        assert admin.revoke_user("ada").keeps == ["hers version 1"]
+        assert admin.revoke_user("ada").keeps == ["hers version 1", "shared version 1"]
+        assert ask(bea, "shared") == shared
         bea.set_config("hers", keep_logs=True)
         assert ask(bea, "hers") == before
         bea.set_config("hers", secrets=["TOKEN"])
@@ -148,3 +155,17 @@ def test_a_model_without_code_takes_settings_and_names_those_it_does_not_use(adm
     admin.set_config("iris", env={"A": "1"}, network=[443], health="/up", memory="1GB", told=told.append)
     assert all(key in str(told) for key in ("env.A", "network.443", "health"))
     assert admin.predict("iris", [[5.1, 3.5, 1.4, 0.2]]).outputs
+
+
+def test_a_bad_setting_is_found_while_the_model_is_unloaded(project):
+    cluster = Cluster(1)
+    cluster.configure(model_memory="150 MB")
+    (project / "model.py").write_text(MODEL + "HELD.append(b'x' * 70_000_000)")
+    with cluster, idunno.connect(cluster.directory) as client:
+        client.deploy("idle", project)
+        pid = ask(client, "idle")["pid"]
+        client.deploy("other", project)
+        wait_for_end(pid)
+        with pytest.raises(idunno.ModelFailed, match="many"):
+            client.set_config("idle", env={"LIMIT": "many"})
+        assert ask(client, "idle")["limit"] == 1

@@ -219,6 +219,7 @@ class Configured(Record, frozen=True):
     ports: tuple[int, ...] = ()
     counts: WorkerCounts = WorkerCounts()
     overruled_by: str = ""  # who has since changed the variables, and has no right to the version's secrets
+    has_varied: bool = False  # it has ever had variables, secrets or ports of its name
 
 
 NOT_CONFIGURED: Final = Configured()

@@ -13,6 +13,9 @@ USER: Final = "user"
 """As the object of a share: all that this user owns."""
 FILE: Final = "file"
 JOB: Final = "job"
+ACCESS: Final = "access"
+"""As the object of an admin's transfer: the secrets and ports with which the user has deployed
+versions of this model, which the recipient owns. From state machine version 9 on."""
 
 OBJECTS_MAX: Final = 200
 """In one command."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument, ModelFailed, NotFound
+from idunno.base.errors import Incompatible, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
@@ -38,7 +38,11 @@ class Configs(Base):
         info = await config_info(self, model)
         if not info.owner:
             raise NotFound(f"there is no model {model[:80]!r}, and that name has no settings: see `idunno owner ls`")
-        return info
+        try:
+            restarts = await self._call(api.CONFIG_RESTARTS, ByModel(model))
+        except (PermissionDenied, Incompatible):  # the caller is no owner, or the node is of 0.5.0
+            return info
+        return msgspec.structs.replace(info, failures=restarts.failed)
 
     async def set_config(
         self,

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Final
+
 import msgspec
 
-from idunno.base.errors import NotFound, PermissionDenied
+from idunno.base.errors import NotFound, NotReady, PermissionDenied
 from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine import fitting, permissions, trust
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema.configs import SetConfig
-from idunno.coordinator.state_machine.schema.records import MOVED, NEVER_SERVED
+from idunno.coordinator.state_machine.schema.records import MOVED, NEVER_SERVED, ModelRecord
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.coordinator.state_machine.state.secrets import name_holder
@@ -22,13 +25,17 @@ from idunno.models.hosted.variables import checked_variables
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, left_s
+from idunno.worker.hosting.host import ModelHost
+
+WAKE_S: Final = 0.5
+"""The load continues after that, and the client asks again."""
 
 
 class ConfigService:
     """The handlers of `idunno config`."""
 
-    def __init__(self, node: NodeContext, secrets: SecretService) -> None:
-        self._node, self._secrets = node, secrets
+    def __init__(self, node: NodeContext, secrets: SecretService, host: Callable[[str, int], ModelHost | None]) -> None:
+        self._node, self._secrets, self._host = node, secrets, host
         node.server.register(api.GET_CONFIG, self._get)
         node.server.register(api.SET_CONFIG, self._set)
         node.server.register(api.CONFIG_RESTARTS, self._restarts)
@@ -78,7 +85,9 @@ class ConfigService:
         versions = [version for version in machine.versions_in_use(model) if not version.unloaded_by]
         if versions and not permissions.owns(machine, call.actor, model):  # an error may quote its log
             raise PermissionDenied(f"model {model} belongs to {versions[0].owner}: ask that user or an admin")
+        loading = [version for version in versions if not await self._try_if_unloaded(version)]
         found = await self._secrets.restarts_of(versions, api.CONFIG_RESTARTS, call)
+        found.pending.extend(f"{model} version {version.version}, which was unloaded" for version in loading)
         for version in versions:
             if is_forwarded(call) or version.before == NEVER_SERVED:  # its deploy reports on it
                 continue
@@ -87,3 +96,17 @@ class ConfigService:
             elif version.state != "deployed" and not fitting.why_none(machine.roster, version.needs, version.files):
                 found.pending.append(f"{model} version {version.version}")
         return found
+
+    async def _try_if_unloaded(self, version: ModelRecord) -> bool:
+        """An idle model has no process that would show a bad setting, so its first worker loads
+        it. Returns False while that lasts."""
+        present = self._node.machine.roster.present_nodes()
+        first = next((one.node for one in version.workers if one.state == "ready" and one.node in present), None)
+        host = self._host(version.model, version.version)
+        if first != self._node.id or host is None or not host.restarts.is_untried:
+            return True
+        try:
+            await host.wake(WAKE_S)
+        except NotReady:
+            return False
+        return True

@@ -92,10 +92,12 @@ class ClusterSettings(SettingsSource):
 
     def _follow(self, index: Index, effect: Effect) -> None:
         registry = self._node.machine.registry
-        is_of_model = isinstance(effect, ModelChanged)
-        for version in registry.versions(effect.model) if isinstance(effect, ModelChanged) else registry.all_versions():
-            host = self._host(version.model, version.version)
-            if host is not None and (is_of_model or host.restarts.settings.ports):  # a grant may have ended
+        if isinstance(effect, ModelChanged):
+            versions = registry.versions(effect.model)
+        else:  # a grant may have ended
+            versions = [version for version in registry.all_versions() if version.configured.has_varied]
+        for version in versions:
+            if (host := self._host(version.model, version.version)) is not None:
                 host.restarts.check()
 
 

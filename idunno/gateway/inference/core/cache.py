@@ -64,7 +64,7 @@ class Cache:
         """`version`: the one that serves."""
         route = self._backend.routes.get(request.model)
         route = route and (route.of(version) or route)
-        if route is not None and (route.has_network or route.has_secrets):
+        if route is not None and (route.has_network or route.may_vary):
             self._backend.submit(request)
             return
         key, now = digest(request, version), self._clock()

@@ -276,8 +276,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """Its responses are kept, to be compared with labels (features/accuracy/)."""
     has_network: bool = False
     """Its answers may change, and its rows may have effects."""
-    has_secrets: bool = False
-    """Its answers may change with their values."""
+    may_vary: bool = False
+    """Its answers may change with its secrets, or with its name's variables."""
     is_typed: bool = False
     """Its processes on all nodes read and write blocks between the stages of an application."""
 

@@ -7,6 +7,8 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError, PermissionDenied
 from idunno.coordinator.backup_file import for_a_report
+from idunno.coordinator.owners import always_reserved
+from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.hand_over import public_owners
 from idunno.coordinator.state_machine.schema import commands as c
@@ -188,6 +190,35 @@ def test_a_revoked_co_owners_version_serves_on_with_the_ports_of_the_owner(world
     assert serving(world).state == "failed"
 
 
+def test_an_admin_does_not_take_over_a_users_variables_unawares(world):
+    world.do(change(env={"API_URL": "elsewhere"}))
+    deploy(world, NO_ACCESS)
+    world.do(SetSecret("TOKEN", b"of root"), ROOT)
+    with pytest.raises(Conflict):
+        deploy(world, TOKEN, ROOT)
+    deploy(world, TOKEN, ROOT, keep_owner=True)
+
+
+def test_only_an_admin_gives_the_owner_the_secrets_of_a_former_deployer(world):
+    deploy(world)
+    world.do(TO_BOB)
+    rotation, move = change(sealed={"TOKEN": b"new"}), Transfer((("access", "m"),), "alice", "bob")
+    assert not world.do(move).changed
+    world.do(c.RevokeUser("alice"), ROOT)
+    assert refused(world, rotation, BOB) is PermissionDenied
+    world.do(move, ROOT)
+    world.do(rotation, BOB)
+    assert given(world, 1) == [b"new"]
+
+
+def test_a_recovery_that_frees_user_names_keeps_the_secrets_of_settings(world):
+    world.do(change(sealed={"DB": b"password"}))
+    deploy(world, NO_ACCESS)
+    founding = Founding("new", bytes(32), (), (), tuple(always_reserved(world.machine)))
+    refound(world.machine, founding, world.now_ms, jobs_go_on=True)
+    assert (serving(world).denied, of_name(world)) == ("", [b"password"])
+
+
 def test_a_transfer_after_the_revocation_revives_an_app(world):
     world.do(change(sealed={"DB": b"password"}, network=(443,)))
     version = deploy(world, NO_ACCESS)
@@ -239,6 +270,7 @@ def random_command(rng):
             change(rng.choice(["secret", "network", "env"])),
             Transfer(MODEL, one, other),
             Transfer(MODEL, rng.choice([other, ROOT.name]), one),
+            Transfer((("access", "m"),), one, other),
             Share(MODEL, one, other),
             SetSecret("TOKEN", rng.randbytes(4)),
             c.GrantPorts(one, (443, 5432), remove=rng.random() < 0.3),
