@@ -22,6 +22,7 @@ from tests.deploy.test_load_balancers import NGINX, SHOP_HOST, Client, Site, add
 from tests.integration.features.notify.servers import serving
 
 RECOVERY_S = 60
+HEADERS = {"Host": SHOP_HOST, "Content-Type": "application/json"}
 APP = """
 import os, threading
 import fastapi
@@ -71,7 +72,7 @@ class Load:
         with closing(Client(self._site.ca_file, "127.0.0.1", NGINX)) as client:
             while not self._stop.wait(0.03):
                 row = {"id": uuid.uuid4().hex} if method == "POST" else None
-                status, body = client.send(method, path, row, Host=SHOP_HOST)
+                status, body = client.send(method, path, row, **HEADERS)
                 if status != 200:
                     self.failures.append((path, status, body))
                     self.failed_at = time.monotonic()
