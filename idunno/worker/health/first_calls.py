@@ -50,8 +50,8 @@ class FirstCalls:
         key, timeout_s = (record.model, record.version), call_timeout_s(signature)
         self._uncalled_ms.pop(key, None)
         try:
-            is_called = await runner.self_test(timeout_s=timeout_s)
-            if not is_called and _may_replay(record, signature):
+            is_called = await _self_test(runner, signature)
+            if not is_called and runner.alive and _may_replay(record, signature):
                 is_called = await self._replay(record, runner, timeout_s)
         except IdunnoError as error:
             since_ms = self.failures[key].since_ms if key in self.failures else _now_ms()
@@ -73,6 +73,16 @@ class FirstCalls:
                 return True
         if samples:
             raise ModelFailed(f"it fails rows that it has answered before; see `idunno logs --model {record.model}`")
+        return False
+
+
+async def _self_test(runner: Runner, signature: Signature | None) -> bool:
+    """A synthetic row that it has never answered may end a sound model's process."""
+    try:
+        return await runner.self_test(timeout_s=call_timeout_s(signature))
+    except IdunnoError:
+        if runner.alive or (signature is not None and (signature.answers_synthetic or signature.example)):
+            raise
         return False
 
 

@@ -27,3 +27,11 @@ async def test_rows_without_effects_are_replayed_and_never_quoted(outcome, ports
     await calls.call(Mock(model="m", version=1), runner, Signature("python", (), ()))
     assert (len(calls.failures), len(calls.uncalled())) == (failures, uncalled)
     assert "Ann" not in str(calls.failures)
+
+
+@pytest.mark.parametrize("has_answered", [True, False])
+async def test_a_crash_counts_only_on_a_row_that_the_version_has_answered(has_answered):
+    calls = first_calls.FirstCalls(AsyncMock())
+    runner = Mock(alive=False, self_test=AsyncMock(side_effect=ModelFailed("it died")))
+    await calls.call(Mock(model="m", version=1), runner, Signature("python", (), (), answers_synthetic=has_answered))
+    assert (bool(calls.failures), bool(calls.uncalled())) == (has_answered, not has_answered)

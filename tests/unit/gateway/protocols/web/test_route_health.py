@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import NotReady
+from idunno.gateway.control.messages import Address
 from idunno.gateway.inference.core.route_table import ROUTES_MAX
 from idunno.runner.signatures.path_words import path_words
-from tests.unit.gateway.protocols.web.test_http import OWN
 
+OWN = Address("web:shop")
 WORDS = ("users", "orders", "score")
 
 
