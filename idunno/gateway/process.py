@@ -162,6 +162,7 @@ class Process:
     def _change_routes(self, routes: Routes) -> None:
         self.dispatcher.set_absent(routes.absent)
         self.dispatcher.change_routes(routes.changed, routes.gone, is_caught_up=routes.is_caught_up)
+        self.service.forget(routes.gone)
         self.service.applications.change(routes.applications, routes.applications_gone)
         self.service.clashes = frozenset(routes.clashes)
         self.dispatcher.inbound.retain_nodes(routes.nodes)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core import snapshot as s
+from idunno.features.dashboard.core.model_page import ModelPage, ProcessRow, RouteRow
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Charts
 from idunno.jobs.datasets.spec import DatasetNote, FailedFile
 from idunno.models.hosted.devices import Device
@@ -129,7 +130,7 @@ def _model(at, mark, alive, now):
         state=state,
         why=f"no worker could set it up{mark}" if has_failed or mark else "",
         owner="ana",
-        runtime="onnx",
+        runtime="web" if at == 7 else "onnx",
         weight=1.0,
         batch_size=0,
         workers=workers,
@@ -218,6 +219,26 @@ def _request(at, models, alive, mark):
         error=f"3 columns instead of 4{mark}" * is_bad,
         seconds=sum(stages.values()),
         stages=stages,
+        method="POST" * is_bad,
+        path=f"/models/iris{mark}" * is_bad,
+    )
+
+
+def model_page(scene, now):
+    symptoms = [f"its health path /health{scene.mark} responds 503", "", ""]
+    return ModelPage(
+        hosts=("shop.example.com",),
+        is_public=True,
+        urls=[f"https://n{at}:5000" for at in range(1, 6)],
+        processes=[
+            ProcessRow(node=f"n{at}", version=2, pid=4710 + at, age=4000 * at, memory=GB // 9, symptom=symptom)
+            for at, symptom in enumerate(symptoms, 1)
+        ],
+        restarts={"n1": 2},
+        routes=[RouteRow("GET", "/orders/*" * at, 9000 // at, 40 * (at == 1), 30.0, at == 1) for at in range(1, 21)],
+        recent=_charts(now, 10, 90),
+        history=_charts(now, 600, 144),
+        lacks=["n4"],
     )
 
 

@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import msgspec
 
 from idunno.features.audit.api import AuditEntry, AuditPage
+from idunno.features.config.api import Setting
 from idunno.features.dashboard.core.log_lines import ShownLine
 from idunno.features.dashboard.core.snapshot import changes
 from idunno.features.dashboard.routes.pages import CONTENT_TYPES, POLICY
@@ -21,7 +22,7 @@ from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, Dr
 from idunno.features.model_logs.api import ModelLog, ModelLogLine
 from idunno.features.training.api import TrainingInfo
 from idunno.models.signature import TensorSpec
-from tests.browser.scenes import SCENES, snapshot
+from tests.browser.scenes import SCENES, model_page, snapshot
 
 
 class StandIn(ThreadingHTTPServer):
@@ -49,6 +50,11 @@ class Handler(BaseHTTPRequestHandler):
             at = int(dict(parse_qsl(url.query)).get("n1", 0)) + 1
             line = ModelLogLine("2026-03-02T10:00:00.000Z", "n1", 2, 71, f"line {at}{scene.mark}")
             self.answer(ModelLog([line], {"n1": at}))
+        elif url.path.endswith("/page"):
+            self.answer(model_page(scene, time.time()))
+        elif url.path.endswith("/settings"):
+            settings = [Setting("env.GREETING", f"hello{scene.mark}", "config"), Setting("secret.TOKEN", "", "deploy")]
+            self.answer({"model": "m", "version": 2, "settings": settings})
         elif url.path.startswith("/api/models/"):
             self.answer(about(unquote(url.path.removeprefix("/api/models/")), scene.mark))
         elif url.path == "/api/trainings":

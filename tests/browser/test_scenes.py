@@ -182,6 +182,19 @@ def test_a_models_log_grows_as_text_and_a_stranger_has_neither_log_nor_buttons(p
     assert not page.run("document.querySelectorAll('.health button, .printed').length")
 
 
+def test_an_apps_page_folds_long_tables_names_missing_nodes_and_fits_a_phone(page, node):
+    show(page, node, "many", "models/model-7")
+    page.shows("responds 503", ".processes")
+    page.shows("n4", ".lacks")
+    assert page.run("document.querySelectorAll('.routes tbody tr').length") == 15
+    page.click(".routes .more")
+    page.wait("document.querySelectorAll('.routes tbody tr').length === 20")
+    page.click(".operation > .periods button + button")
+    page.wait("document.querySelector('.day input').max === '143'")
+    page.resize(360)
+    page.wait("document.documentElement.scrollWidth <= innerWidth")
+
+
 def test_the_charts_of_15_minutes_name_the_nodes_that_they_lack(page, node):
     show(page, node, "two-dead")
     page.click(".periods button")

@@ -25,7 +25,7 @@ async def show_model_log(cluster: Cluster, model: str, *, follow: bool) -> None:
 
     log = await cluster.model_logs(model) if follow else await _whole_log(cluster, model)
     silent = set[str]()
-    if not log.lines:
+    if not log.lines and not log.unreachable:
         note(f"{model} has printed nothing since its workers started")
     while True:
         for node in sorted(log.unreachable.keys() - silent):

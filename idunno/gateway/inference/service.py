@@ -12,7 +12,7 @@ import logging
 import random
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -237,6 +237,11 @@ class InferenceService:
         _drop_stale(self._models, self.backend.routes)
         return new
 
+    def forget(self, models: Iterable[str]) -> None:
+        """Drop the statistics of undeployed models, which a later one of that name must not get."""
+        for model in models:
+            self._models.pop(model, None)
+
     def counts(self) -> list[Counts]:
         """The statistics of all models."""
         return [self._counts_of(model) for model in self.backend.routes]
@@ -424,7 +429,9 @@ class ClientRequest(InferenceRequest):
         history = self.service.history
         order = history.next_number()
         self.number = self.number or order
-        endpoint.stats.add_failure(now - self.started, error.code, is_fault=self._judge(operation, error, now))
+        is_server_error = self.has_routes and not self.has_streamed and self.status_of(error) >= 500
+        is_fault = self._judge(operation, error, now) or is_server_error
+        endpoint.stats.add_failure(now - self.started, error.code, is_fault=is_fault)
         counts = self.trips_breaker and not (self.has_streamed or self.is_background)
         if counts and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})

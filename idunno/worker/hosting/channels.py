@@ -11,6 +11,7 @@ import os
 import select
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, Protocol
 
 from idunno.base.memory_files import fix_size, memory_file
@@ -23,12 +24,22 @@ from idunno.worker.hosting.own_folder import OwnFolders
 _NUMBERS: Final[Iterator[int]] = itertools.count(1)
 
 
+def allocated_bytes(pid: int) -> int:
+    """A process's memory, or 0. Mapped files do not count, because the system can drop them."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+    except OSError:  # it has just ended, or the system has no such file
+        return 0
+    return next((int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("RssAnon:")), 0)
+
+
 class ProcessChannel:
     """The channel of one process, from its start to its end."""
 
     def __init__(self) -> None:
         self.number = next(_NUMBERS)
         self.model, self.version = "", 0
+        self.pid, self.loaded_s = 0, 0.0  # once it has loaded, by the loop's clock
         self.signature: Signature | None = None
         self.gateways, self._process = packets.pair()
         self._page = memory_file("idunno-activity")

@@ -77,7 +77,7 @@ from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
-from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.cpu_use import CpuUse
 from idunno.worker.hosting.own_folder import OwnFolder
 from idunno.worker.hosting.runner import CodeFailed, ModelDied, ProcessRole, Runner
@@ -204,12 +204,7 @@ class ChildRunner:
 
     @property
     def memory_bytes(self) -> int:
-        """Mapped files do not count, because the system can drop them."""
-        try:
-            status = Path(f"/proc/{self.pid}/status").read_text(encoding="utf-8")
-        except OSError:  # it has just ended, or the system has no such file
-            return 0
-        return next((int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("RssAnon:")), 0)
+        return allocated_bytes(self.pid)
 
     @property
     def last_request_s(self) -> float:
@@ -269,6 +264,7 @@ class ChildRunner:
             await own.count_changes_from_now()
         if self._channel is not None:
             self._channel.model, self._channel.version = role.model, role.version
+            self._channel.pid, self._channel.loaded_s = self.pid, asyncio.get_running_loop().time()
             self._hang_timer = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)
         self._publish(loaded.signature)
         return loaded

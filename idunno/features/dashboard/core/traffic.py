@@ -106,8 +106,18 @@ def fine_steps(steps: Mapping[int, Traffic], now_s: float) -> dict[int, Traffic]
 def fine_charts(nodes: Collection[Mapping[int, Traffic]], now_s: float, bounds_s: Sequence[float]) -> Charts:
     """The last 15 minutes, as the sum of each node's fine steps."""
     first = int(now_s // FINE_STEP_S) - FINE_STEPS + 1
-    steps = ([node[at] for node in nodes if at in node] for at in range(first, first + FINE_STEPS))
-    return _charts([together(parts) if parts else None for parts in steps], first, FINE_STEP_S, bounds_s)
+    return _charts(_sums(nodes, range(first, first + FINE_STEPS)), first, FINE_STEP_S, bounds_s)
+
+
+def day_charts(nodes: Collection[Mapping[int, Traffic]], now_s: float, bounds_s: Sequence[float]) -> Charts:
+    """The last day, as the sum of each node's steps."""
+    first = int(now_s // STEP_S) - STEPS + 1
+    return _charts(_sums(nodes, range(first, first + STEPS)), first, STEP_S, bounds_s)
+
+
+def _sums(nodes: Collection[Mapping[int, Traffic]], steps: range) -> list[Traffic | None]:
+    by_step = ([node[at] for node in nodes if at in node] for at in steps)
+    return [together(parts) if parts else None for parts in by_step]
 
 
 class Day(msgspec.Struct):

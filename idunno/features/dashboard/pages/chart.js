@@ -1,6 +1,7 @@
 // A period as a small chart: an area under a line, or bars. Drawn as SVG that stretches, so sizes and colours are left to the style sheet.
 import { html, svg, part } from './dom.js'
 
+export const PERIODS = { recent: '15 min', history: '24 h' }
 export const time = (at, step = 60) => new Date(at * 1000).toLocaleTimeString('en-GB', { hour: '2-digit', minute: '2-digit', second: step < 60 ? '2-digit' : undefined })
 
 // Runs of values with none missing, as [first index, values].

@@ -5,6 +5,7 @@ const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 })
 const WORDS = ['No', 'One', 'Two', 'Three', 'Four', 'Five', 'Six', 'Seven', 'Eight', 'Nine']
 
 export const count = n => whole.format(n)
+export const sum = values => values.reduce((a, b) => a + b, 0)
 export const word = n => WORDS[n] || count(n)
 export const many = (n, one, more = one + 's') => `${count(n)} ${n === 1 ? one : more}`
 export const rate = n => n >= 100 ? whole.format(n) : n.toFixed(1)
@@ -35,9 +36,12 @@ export function span(seconds) {
 // A state is a shape and a word; colour only repeats it.
 const SHAPES = {
   active: ['●', 'good'], deployed: ['●', 'good'], running: ['▶', 'good'], success: ['✓', 'quiet'], kept: ['○', 'quiet'],
-  loading: ['◐', 'quiet'], starting: ['◐', 'quiet'], held: ['◐', 'warn'], suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'], failing: ['✕', 'bad'],
+  loading: ['◐', 'quiet'], starting: ['◐', 'quiet'], held: ['◐', 'warn'], suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], degraded: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'], failing: ['✕', 'bad'],
 }
-export const isFailing = model => model.problems.some(problem => problem.kind === 'model-failing')
+const hasProblem = (model, ...kinds) => model.problems.some(problem => kinds.includes(problem.kind))
+export const isFailing = model => hasProblem(model, 'model-failing', 'public-address')
+// Errors show at once, while a problem takes some time to open.
+export const isDegraded = model => model.error_rate >= 0.05 || hasProblem(model, 'model-crashes', 'model-settings', 'model-setup', 'host-name')
 export function State(is, text = is === 'differs' ? 'drift' : is) {
   const [shape, tone] = SHAPES[is] || ['○', 'quiet']
   return html`<span class="state ${tone}"><i aria-hidden="true">${shape}</i> ${text}</span>`

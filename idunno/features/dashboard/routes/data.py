@@ -14,11 +14,19 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.base.errors import (
+    DeadlineExceeded,
+    Exhausted,
+    IdunnoError,
+    InvalidArgument,
+    PermissionDenied,
+    Unauthenticated,
+)
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.features.audit.api import AUDIT, AuditQuery
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.features.dashboard.core.log_lines import newest
+from idunno.features.dashboard.core.model_page import MODEL_PAGE
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json, serve_file
 from idunno.features.dashboard.routes.tables import Tables
 from idunno.features.dashboard.routes.viewers import ANONYMOUS, Viewers
@@ -31,6 +39,7 @@ from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.openai import routes as openai
 from idunno.models.openai import CHAT, TRANSCRIPTIONS
 from idunno.models.parameters import CONTRIBUTION_KINDS
+from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Role, receive_all
 
 SNAPSHOT_S: Final = 10.0
@@ -67,6 +76,8 @@ class Dashboard:
         yield HttpRoute("GET", "/api/events", action(self._events), early=True)
         yield HttpRoute("GET", "/api/models/{model}", action(self._model))
         yield HttpRoute("GET", "/api/models/{model}/log", action(self._model_log))
+        yield HttpRoute("GET", "/api/models/{model}/page", action(self._model_page))
+        yield HttpRoute("GET", "/api/models/{model}/settings", action(self._model_settings))
         yield HttpRoute("GET", "/api/applications/{model}", action(self._application))
         yield HttpRoute("GET", "/api/trainings", action(self._trainings))
         yield HttpRoute("GET", "/api/audit", action(self._audit))
@@ -178,6 +189,20 @@ class Dashboard:
         after = {node: _number(node, at) for node, at in query_of(request).items()}
         async with self._clients.cluster_of(user) as cluster:
             respond_json(request, await cluster.model_logs(model, after=after))
+
+    async def _model_page(self, request: Request, model: str) -> None:
+        async with self._clients.cluster_of(await self._viewers.viewer(request)) as cluster:
+            respond_json(request, await cluster.session.call(MODEL_PAGE, ByModel(model), timeout_s=SNAPSHOT_S))
+
+    async def _model_settings(self, request: Request, model: str) -> None:
+        """They are apart from the rest of the page, because they need a quorum."""
+        user = await self._viewers.user(request)
+        try:
+            async with asyncio.timeout(SNAPSHOT_S), self._clients.cluster_of(user) as cluster:
+                info = await cluster.config(model)
+        except TimeoutError:
+            raise DeadlineExceeded("the settings cannot be read now: see `idunno status`") from None
+        respond_json(request, {"model": info.model, "version": info.version, "settings": info.settings})
 
     async def _restart(self, request: Request, model: str) -> None:
         async with self._clients.cluster_of(await self._viewers.user(request, Role.USER)) as cluster:

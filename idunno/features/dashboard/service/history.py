@@ -17,8 +17,10 @@ import msgspec
 from idunno.base.errors import IdunnoError, NotFound, NotReady
 from idunno.base.ids import Index
 from idunno.coordinator.api import Member, active
-from idunno.coordinator.state_machine.schema.effects import Effect, TaskCompleted
-from idunno.features.dashboard.core.traffic import FINE_STEP_S, Day, Traffic, together
+from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, TaskCompleted
+from idunno.features.dashboard.core.model_traffic import ModelTraffic
+from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Day, Traffic, together
+from idunno.gateway.inference.core.route_table import RouteStats
 from idunno.gateway.inference.core.stats import Counts
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
@@ -49,6 +51,10 @@ class History:
         self._node = node
         self._counts, self._members = counts, members
         self.day = Day()
+        self.recent_by_model = ModelTraffic(FINE_STEP_S, FINE_STEPS)
+        self.day_by_model = ModelTraffic(STEP_S, STEPS)
+        self.routes: dict[str, list[RouteStats]] = {}
+        """Of each web app, at the last poll."""
         self.queries = 0
         """The job rows that this node has processed since it started."""
         self.waiting: dict[str, int] = {}
@@ -64,6 +70,13 @@ class History:
         # After a start, the log is applied again with its old tasks.
         if isinstance(effect, TaskCompleted) and effect.node == self._node.id and effect.at_ms >= self._began_s * 1000:
             self.queries += effect.queries
+        elif isinstance(effect, ModelChanged) and self._node.machine.registry.find(effect.model) is None:
+            self.recent_by_model.forget(effect.model)
+            self.day_by_model.forget(effect.model)
+
+    async def poll_if_older(self, seconds: float) -> None:
+        if self._node.now_s() - self._polls[-1][0] > seconds:
+            await self.poll()
 
     async def poll(self) -> dict[str, Traffic]:
         """Count what is new. Returns the requests of each model that had some in about the last
@@ -76,9 +89,13 @@ class History:
             {one.model: _total(one) for one in counts if one.stats.answered or one.stats.failures} if counts else last
         )
         self.waiting = {one.model: one.waiting for one in counts if one.waiting}
+        self.routes = {one.model: one.routes for one in counts if one.routes}
         seconds = min(max(0.0, now_s - last_s), 2.0 * MINUTE_S)  # the clock may have been set
         new = Traffic(seconds, queries=self.queries - self._counted_queries)
-        new = together([new, *_since(last, totals, seconds).values()])
+        by_model = _since(last, totals, seconds)
+        self.recent_by_model.add(by_model, seconds, now_s)
+        self.day_by_model.add(by_model, seconds, now_s)
+        new = together([new, *by_model.values()])
         self.day.add(new, now_s)
         self._is_dirty = self._is_dirty or bool(new.requests or new.queries)
         self._counted_queries = self.queries
@@ -135,8 +152,7 @@ class History:
     async def _step(self, call: Call[Step]) -> Traffic:
         if not self._is_read:
             raise NotReady("this node has just started, and has not read its history yet")
-        if self._node.now_s() - self._polls[-1][0] > FINE_STEP_S / 2:  # its own poll is almost due
-            await self.poll()
+        await self.poll_if_older(FINE_STEP_S / 2)  # its own poll is almost due
         return self.day.own.get(call.request.step, Traffic())
 
 

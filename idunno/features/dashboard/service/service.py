@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import Member
-from idunno.coordinator.state_machine.schema.effects import TaskCompleted
+from idunno.coordinator.state_machine.schema.effects import ModelChanged, TaskCompleted
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.metrics import NodeMetrics
+from idunno.features.dashboard.service.model_pages import ModelPages
 from idunno.features.dashboard.service.sign_in import SignInService
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import VitalsService
@@ -47,7 +48,8 @@ class DashboardService:
         self._tasks = Tasks()
         self._drift = DriftService(node, members=members)
         history = self._history = History(node, counts=serving.stats.counts, members=members)
-        node.applier.subscribe(history.follow, TaskCompleted)
+        node.applier.subscribe(history.follow, TaskCompleted, ModelChanged)
+        ModelPages(node, history, serving.http, members=members, usage=usage)
         VitalsService(node, platform, history, serving.stats, task_times=task_times, usage=usage)
         differences = self.drift_tracker = DriftTracker(node.machine, self._drift.of_cluster)
         self._drift.reported = differences.record

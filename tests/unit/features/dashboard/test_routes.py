@@ -153,7 +153,14 @@ async def test_a_browser_acts_as_its_user_until_that_is_revoked():
         assert (await site.ask("POST /api/try/digits", ada, b"[1, 2, 3, 4]"))[0] == 401
 
 
-@pytest.mark.parametrize("line", ["POST /api/restart/m", "POST /api/rollback/m?to=1", "GET /api/models/m/log"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "POST /api/restart/m",
+        "POST /api/rollback/m?to=1",
+        *(f"GET /api/models/m/{part}" for part in ("log", "page", "settings")),
+    ],
+)
 async def test_the_tools_for_an_incident_need_the_proof_and_the_pages_own_origin(line):
     async with serving() as site:
         ada = await site.sign_in()

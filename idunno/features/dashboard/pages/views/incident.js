@@ -3,30 +3,44 @@ import { html, list, part } from '../dom.js'
 import { call } from '../store.js'
 import { clock, withCode } from '../ui.js'
 
-const LINES_MAX = 500
-const sourceOf = line => `${clock(Date.parse(line.time) / 1000)} ${line.node} v${line.version} [${line.process}]`
+const PRINTS_MAX = 500
+const ERROR_LINES_MAX = 4000
+const sourceOf = line => `${clock(Date.parse(line.time) / 1000)} ${line.node} v${line.version}${line.process ? ` [${line.process}]` : ''}`
+
+// Prints never push errors out.
+function withNewestPrints(lines) {
+  const prints = new Set(lines.filter(line => !line.isError).slice(-PRINTS_MAX))
+  return lines.filter(line => line.isError || prints.has(line))
+}
 
 // New lines are fetched at each `tick`, so a hidden page asks for none.
 export const Log = part((redraw, signal) => {
-  let lines = [], last = null, error = '', isCut = false, isLoading = false, fetchedFor = null
+  let lines = [], last = null, error = '', isCut = false, isLoading = false, fetchedFor = null, onlyErrors = false, shown = []
   const load = async model => {
     isLoading = true
     try {
-      last = await call(`/api/models/${encodeURIComponent(model)}/log`, last?.cursor, { signal })
-      isCut ||= last.truncated || lines.length + last.lines.length > LINES_MAX
-      lines = [...lines, ...last.lines.slice(-LINES_MAX).map(line => ({ source: sourceOf(line), text: line.text }))].slice(-LINES_MAX)
+      // In a flood of errors it starts again, because only the nodes know which ones are repetitions.
+      const continues = lines.length <= PRINTS_MAX + ERROR_LINES_MAX
+      last = await call(`/api/models/${encodeURIComponent(model)}/log`, continues ? last?.cursor : {}, { signal })
+      const all = [...continues ? lines : [], ...last.lines.map(line => ({ source: sourceOf(line), text: line.text, isError: line.is_error }))]
+      lines = withNewestPrints(all)
+      isCut ||= last.truncated || lines.length < all.length
       error = ''
     } catch (failure) { error = failure.message }
     isLoading = false
     redraw()
   }
-  const Line = ({ source, text }, i) => html`<li>${source !== lines[i - 1]?.source && html`<span class="quiet">${source}</span>`}<p>${text}</p></li>`
+  const Line = ({ source, text }, i) => html`<li>${source !== shown[i - 1]?.source && html`<span class="quiet">${source}</span>`}<p>${text}</p></li>`
+  const Filter = (text, value) => html`<button type="button" aria-pressed=${onlyErrors === value} .onclick=${() => { onlyErrors = value; redraw() }}>${text}</button>`
   return ({ model, tick }) => {
     if (tick !== fetchedFor && !isLoading) { fetchedFor = tick; load(model) }
     const silent = Object.keys(last?.unreachable || {})
-    return html`${lines.length ? html`<div class="printed" tabindex="0" role="region" aria-label="Log of ${model}"><ol>${list(lines, line => line, Line)}</ol></div>`
+    const errors = lines.filter(line => line.isError)
+    shown = onlyErrors && errors.length ? errors : lines
+    return html`${errors.length > 0 && html`<p class="periods note">${Filter('All', false)}${Filter('Errors', true)}</p>`}
+      ${lines.length ? html`<div class="printed" tabindex="0" role="region" aria-label="Log of ${model}"><ol>${list(shown, line => line, Line)}</ol></div>`
       : last && html`<p class="note">It has printed nothing since its workers started.</p>`}
-      ${isCut && html`<p class="note">These are the newest lines. <code>idunno logs --model ${model}</code> prints all that are kept.</p>`}
+      ${isCut && html`<p class="note">These are the newest lines, and earlier errors. <code>idunno logs --model ${model}</code> prints all that are kept.</p>`}
       ${silent.length > 0 && html`<p class="note warn">No response from ${silent.join(', ')}.</p>`}
       ${error && html`<p class="note bad">✕ ${withCode(error)}</p>`}`
   }

@@ -1,7 +1,7 @@
 // Models: the state of each; the selected one is shown beside the list, with a form to try it.
 import { html, list, part } from '../dom.js'
 import { Where } from '../ring.js'
-import { State, Command, Empty, following, isFailing, bytes, percent, many, rate, took, count, span } from '../ui.js'
+import { State, Command, Empty, following, isDegraded, isFailing, bytes, percent, many, rate, took, count, span } from '../ui.js'
 import { Choose } from '../drop.js'
 import { call } from '../store.js'
 import { Try } from './try.js'
@@ -10,9 +10,10 @@ import { Accuracy } from './accuracy.js'
 import { Drift } from './drift.js'
 import { Issue } from './now.js'
 import { Actions, Log } from './incident.js'
+import { Running } from './running.js'
 
 const COLUMNS = [['model', 'Model', ''], ['state', 'State', 'word'], ['rate', 'Queries/s', 'n'], ['error_rate', 'Errors', 'n'], ['median', 'p50', 'n extra'], ['p99', 'p99', 'n wide'], ['waiting', 'Waiting', 'n extra'], ['memory', 'Memory', 'n extra'], ['restarts', 'Restarts', 'n extra']]
-const stateOf = m => m.state !== 'deployed' ? m.state : isFailing(m) ? 'failing' : m.differs ? 'differs' : m.state
+const stateOf = m => m.state !== 'deployed' ? m.state : isFailing(m) ? 'failing' : isDegraded(m) ? 'degraded' : m.differs ? 'differs' : m.state
 const isDown = m => m.state !== 'deployed' || isFailing(m)
 const quietZero = html`<span class="quiet">0</span>`
 const Errors = ({ error_rate: share }) => share === null ? '–' : html`<span class=${share ? 'bad' : 'quiet'}>${share > 0 && share < 0.01 ? '< 1 %' : percent(share)}</span>`
@@ -47,27 +48,28 @@ const Details = part((redraw, signal) => {
     const wanted = `${m.version} ${m.state} ${Math.floor(now / (about?.error || about?.inputs === null ? 3 : 60))}`, why = m.why || `${many(m.workers.length, 'worker')} can serve it`
     if (wanted !== fetchedFor) load(m, fetchedFor = wanted)
     const owns = you.role === 'admin' || (Boolean(you.name) && [m.owner, ...m.co_owners].includes(you.name))
-    const takesRows = m.runtime !== 'web' || Boolean(about?.route)
+    const isApp = m.runtime === 'web', takesRows = !isApp || Boolean(about?.route)
+    const incident = html`<div class="health"><div><h3>Health</h3><dl><dt>Errors</dt><dd>${m.requests > m.rejected ? html`${Errors(m)} of ${many(m.requests - m.rejected, 'request')}` : 'none'} in the last minute</dd>
+      ${m.rejected > 0 && html`<dt>Bad requests</dt><dd>${count(m.rejected)} (refused, or failed by their own rows)</dd>`}
+      <dt>Memory</dt><dd>${memoryOf(m)}</dd><dt>Restarts</dt><dd>${count(m.restarts)}${m.restarts > 0 && ', after a crash or a kill'}</dd></dl>
+      ${owns && you.role !== 'reader' && Actions({ m })}</div>
+      <div><h3>Log</h3>${owns ? Log({ model: m.model, tick: Math.floor(now / 3) }) : html`<p class="note">Its owners and admins can read the log, restart it and roll it back.${!you.name && html` Sign in with <code>idunno dashboard</code>.`}</p>`}</div></div>`
     return html`<aside class="model" aria-label=${m.model}>
       <div class="top">${Where({ size: 52, on: machines.map(name => m.workers.includes(name)), label: '' })}
         <div><h2>${m.model}</h2><p>${State(stateOf(m))} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       ${m.problems.length > 0 && html`<ul class="issues">${m.problems.map(problem => Issue(problem, now))}</ul>`}
       <p class="why ${m.state}" hidden=${isFailing(m) && !m.why}>${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
-      <div class="health"><div><h3>Health</h3><dl><dt>Errors</dt><dd>${m.requests > m.rejected ? html`${Errors(m)} of ${many(m.requests - m.rejected, 'request')}` : 'none'} in the last minute</dd>
-        ${m.rejected > 0 && html`<dt>Bad requests</dt><dd>${count(m.rejected)} (refused, or failed by their own rows)</dd>`}
-        <dt>Memory</dt><dd>${memoryOf(m)}</dd><dt>Restarts</dt><dd>${count(m.restarts)}${m.restarts > 0 && ', after a crash or a kill'}</dd></dl>
-        ${owns && you.role !== 'reader' && Actions({ m })}</div>
-        <div><h3>Log</h3>${owns ? Log({ model: m.model, tick: Math.floor(now / 3) }) : html`<p class="note">Its owners and admins can read the log, restart it and roll it back.${!you.name && html` Sign in with <code>idunno dashboard</code>.`}</p>`}</div></div>
+      ${isApp ? Running({ m, now, you, incident }) : incident}
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
       <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs && takesRows ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels, contributions: a.contributions }))}</div>
       <div>${about?.accuracy?.task && Accuracy(about.accuracy)}
       ${about?.quality && Drift(about.quality)}</div>
       <div><h3>Deployment</h3><dl><dt>Owner</dt><dd>${m.owner}${m.co_owners.length > 0 && `, shared with ${m.co_owners.join(', ')}`}</dd><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
-        ${m.runtime === 'web' && html`<dt>Served at</dt><dd>${location.origin}/web/${m.model}/</dd>`}
         ${about?.inputs && takesRows && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}
         ${about?.source && html`<dt>Source</dt><dd>${about.source.replace(/(@[0-9a-f]{8})[0-9a-f]{32}$/, '$1')}</dd>`}
         <dt>Kind, weight</dt><dd>${m.runtime}, ${m.weight}</dd><dt>Served</dt><dd>${many(m.queries_done, 'row')}${m.batch_size > 0 && `, ${count(m.batch_size)} per task`}</dd></dl>
-      <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago${v.deployer && `, by ${v.deployer}`}</span></li>`)}</ul></div></div></aside>`
+      <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago${v.deployer && `, by ${v.deployer}`}</span></li>`)}</ul></div></div>
+      ${!isApp && Running({ m, now, you })}</aside>`
   }
 })
 
@@ -89,7 +91,7 @@ function Applications(applications) {
 
 // The names of the models that contain `find`, in the selected order.
 function sorted(models, find, column, down) {
-  const trouble = m => isDown(m) ? 0 : m.differs ? 1 : 2, sign = down ? -1 : 1
+  const trouble = m => isDown(m) ? 0 : isDegraded(m) || m.differs ? 1 : 2, sign = down ? -1 : 1
   return models.filter(m => m.model.includes(find.trim().toLowerCase())).sort((a, b) => column === 'model' ? -sign * a.model.localeCompare(b.model)
     : column === 'state' ? -sign * (trouble(a) - trouble(b)) || a.model.localeCompare(b.model) : sign * (a[column] - b[column])).map(m => m.model)
 }
@@ -113,10 +115,12 @@ export const Models = part((redraw, signal) => {
     if (!order || known !== names) order = sorted(models, find, column, down)
     known = names
     const by = new Map(models.map(m => [m.model, m])), chosen = by.get(item), failed = models.filter(isDown).length
+    // A web app's page needs the whole width, so it replaces a list that is not short.
+    const layout = models.length + applications.length <= 5 ? 'short' : chosen?.runtime === 'web' && !find ? 'short alone' : models.length > 16 ? 'long' : ''
     const rows = follow(order.map(name => by.get(name)).filter(Boolean), 'model')
     return html`<div class="title"><h1>${many(models.length, 'model')}</h1><p>${failed ? `${failed} ${failed === 1 ? 'is' : 'are'} failing or not serving.` : 'All are serving.'} The small ring shows where each runs.</p>
         <div class="tools"><input type="search" placeholder="Find a model" aria-label="Find a model" .value=${find} .oninput=${search}>${Choose('Deploy')}</div></div>
-      <div class="split ${chosen ? 'open' : ''} ${models.length > 16 ? 'long' : models.length + applications.length <= 5 ? 'short' : ''}"><div class="wrap list"><table class=${models.length > 40 ? 'dense' : ''}><thead><tr><th><span class="hidden">Machines</span></th>
+      <div class="split ${chosen ? 'open' : ''} ${layout}"><div class="wrap list"><table class=${models.length > 40 ? 'dense' : ''}><thead><tr><th><span class="hidden">Machines</span></th>
         ${COLUMNS.map(Heading)}</tr></thead>
         <tbody>${list(rows, m => m.model, m => Row({ m, machines, open: m.model === chosen?.model }))}</tbody></table>
         ${!rows.length && html`<p class="none">No model has “${find}” in its name.</p>`}${applications.length > 0 && Applications(applications)}</div>

@@ -2,12 +2,11 @@
 // last day or the last 15 minutes.
 import { html, list, part } from '../dom.js'
 import { Ring } from '../ring.js'
-import { Chart, time } from '../chart.js'
-import { Command, isFailing, word, many, rate, took, count, span, withCode, WITH_KEY } from '../ui.js'
+import { Chart, PERIODS, time } from '../chart.js'
+import { Command, isFailing, word, many, rate, took, count, span, sum, withCode, WITH_KEY } from '../ui.js'
 import { Choose } from '../drop.js'
 
 const link = ({ node, model, stream, command, kind }) => kind === 'dataset' || command?.startsWith('idunno schedule ') ? '#/datasets' : stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
-const sum = values => values.reduce((a, b) => a + b, 0)
 
 export function Issue({ level, title, why, command, since, node, model, stream }, now) {
   return html`<li class="issue ${level}">
@@ -16,7 +15,6 @@ export function Issue({ level, title, why, command, since, node, model, stream }
     <p class="since">${since > 0 && `for ${span(now - since)}`}</p></li>`
 }
 
-const PERIODS = { recent: '15 min', history: '24 h' }
 let period = 'history' // it stays while other views are open
 
 // Current values; while the pointer is in a chart, all four show that moment.

@@ -9,12 +9,12 @@ const STAGES = [['read', 'read'], ['wait', 'queue'], ['way', 'transit'], ['compu
 const Row = part(() => ({ r, open, toggle }) => {
   const bad = r.status >= 400, label = STAGES.map(([id, text]) => `${text} ${took(r.stages[id])}`).join(', ')
   return html`<tr class=${open ? 'selected' : ''}><td class="quiet extra">${clock(r.at)}</td>
-    <th scope="row"><button type="button" class="name" aria-expanded=${open} .onclick=${() => toggle(r.request)}>${r.model}</button>${bad && html`<span class="bad narrow">✕ ${r.status}</span>`}</th>
+    <th scope="row"><button type="button" class="name" aria-expanded=${open} .onclick=${() => toggle(r.request)}>${r.model}</button>${bad && html`<span class="bad narrow">✕ ${r.status}</span>`}${r.method && html` <code class="target quiet">${r.method} ${r.path}</code>`}</th>
     <td class="extra">${r.client}</td><td class="extra">${!r.worker || r.node === r.worker ? r.node : `${r.node} → ${r.worker}`}</td>
     <td class="extra"><span class=${bad ? 'bad' : 'quiet'}>${bad && '✕ '}${r.status}</span></td>
     <td class="stages"><span role="img" aria-label=${label}>${STAGES.map(([id]) => html`<i class=${id} .style=${`width: ${100 * r.stages[id] / (r.seconds || 1)}%`}></i>`)}</span></td>
     <td class="n">${took(r.seconds)}</td></tr>
-    ${open && html`<tr class="more selected"><td colspan="7">${r.error && html`<p class="bad">${r.error}</p>`}
+    ${open && html`<tr class="more selected"><td colspan="7">${r.method && html`<p><code>${r.method} ${r.path}</code></p>`}${r.error && html`<p class="bad">${r.error}</p>`}
       <p>${STAGES.filter(([id]) => r.stages[id]).map(([id, text]) => html`<span><i class="dot ${id}"></i>${text} <b>${took(r.stages[id])}</b></span>`)}</p>${Command({ text: `idunno trace ${r.request}` })}</td></tr>`}`
 })
 
