@@ -18,7 +18,7 @@ from tests.cluster import forks
 from tests.cluster.harness import Cluster, until
 from tests.cluster.users import log_in
 from tests.connectors.postgres.server import Database, Postgres, environment
-from tests.deploy.test_load_balancers import NGINX, SHOP_HOST, Client, Site, address_of, example, own_network
+from tests.deploy.balancers import NGINX, SHOP_HOST, Client, Site, address_of, example, own_network
 from tests.integration.features.notify.servers import serving
 
 RECOVERY_S = 60
@@ -119,8 +119,10 @@ def test_only_the_restart_of_the_database_fails_requests(drill, tmp_path, health
         return folder
 
     def events():
+        """Without the notice of the refused version, which is not urgent."""
         sent = [event for request in drill.received for event in json.loads(request.body)["events"]]
-        return [(event["state"], event["title"]) for event in sent if event["state"] != "test"]
+        others = [event for event in sent if (event["kind"], event["level"]) != ("model-unready", "soon")]
+        return [(event["state"], event["title"]) for event in others if event["state"] != "test"]
 
     with closing(Database(postgres.url())) as db:
         db.run("CREATE TABLE requests (id text); CREATE ROLE app LOGIN SUPERUSER PASSWORD 'made-up-password'")

@@ -59,7 +59,7 @@ def of_transfer(machine: MachineState, models: Sequence[str], owner: str, to: st
     if personal:
         yield f"the secrets and ports of {personal} remain those of {owner}: to change that, {remedy}"
     if apps := _models(one for one in used if one.runtime == WEB):
-        yield f"an address with public={owner} in node.toml no longer serves {apps}: it must name {to}, and {remedy}"
+        yield f"a `public=` address in node.toml no longer serves {apps}: it must name {to}, and {remedy}"
 
 
 def of_revocation(machine: MachineState, user: str) -> Departure:

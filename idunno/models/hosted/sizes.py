@@ -1,4 +1,4 @@
-"""Sizes of memory and disk, as people write them."""
+"""Sizes of memory and disk, with their units."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ import pytest
 
 import idunno
 from tests.cluster.harness import Cluster, until
-from tests.cluster.projects.test_secrets import MARK, files_with_a_secret, under_load
+from tests.cluster.projects.secret_checks import MARK, files_with_a_secret, under_load
 from tests.cluster.users import log_in
 
 pytestmark = pytest.mark.cluster

@@ -3,24 +3,20 @@
 import itertools
 import subprocess
 import sys
-import threading
 import tomllib
 import urllib.request
 import zipfile
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 import idunno
 from tests.cluster.harness import Cluster, until
+from tests.cluster.projects.secret_checks import MARK, files_with_a_secret, under_load
 from tests.cluster.users import log_in
 from tests.integration.features.notify.servers import serving
 
 pytestmark = pytest.mark.cluster
-MARK = "s3cr3t"
-"""In every secret. The models return theirs backwards."""
 MODEL = """
 import os
 TOKEN, LIMIT = os.getenv("TOKEN", ""), os.getenv("LIMIT")
@@ -71,30 +67,6 @@ def project(tmp_path):
 def ask(client, model):
     output = client.predict(model, {"a": 1}).outputs[0]
     return output | {"token": output["token"][::-1]}
-
-
-@contextmanager
-def under_load(request):
-    is_over = threading.Event()
-
-    def repeat():
-        while not is_over.is_set():
-            request()
-
-    with ThreadPoolExecutor(3) as threads:
-        clients = [threads.submit(repeat) for _ in range(3)]
-        try:
-            yield
-        finally:
-            is_over.set()
-    for client in clients:
-        client.result()
-
-
-def files_with_a_secret(folder):
-    """Each with the bytes before it."""
-    parts = ((path, *path.read_bytes().partition(MARK.encode())) for path in folder.rglob("*") if path.is_file())
-    return [(path.name, before[-150:]) for path, before, found, _ in parts if found]
 
 
 def test_a_secret_changes_under_load_and_is_in_no_file_error_or_log(cluster, admin, project, tmp_path):

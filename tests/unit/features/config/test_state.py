@@ -22,7 +22,7 @@ from idunno.models.hosted.config import ModelConfig
 from idunno.wire.calls import Actor, Role
 from tests.support.seeds import seeds
 from tests.support.state_machine import ALICE, BOB, N1, SYSTEM, World, machine_from, snapshot_of, user
-from tests.unit.features.secrets.test_trust import MODEL, ROOT, TOKEN, deploy, given, set_up
+from tests.unit.features.secrets.versions import MODEL, ROOT, TOKEN, deploy, given, set_up
 
 CARA = Actor("cara", Role.USER)
 ALL = Access(("TOKEN",), (5432,), ("A",))

@@ -5,17 +5,13 @@ import pytest
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.coordinator.backup_file import for_a_report
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
-from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.access import NO_ACCESS
 from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import actor_name
-from tests.support.state_machine import ALICE, BOB, N1, SYSTEM, World, block, machine_from, snapshot_of, user
-
-ROOT = Actor("root@local", Role.ADMIN)
-TOKEN, FILE, PORT = Access(("TOKEN",)), Access(env_file=("A",)), Access(ports=(5432,))
-MODEL = (("model", "m"),)
+from tests.support.state_machine import ALICE, BOB, N1, SYSTEM, World, machine_from, snapshot_of, user
+from tests.unit.features.secrets.versions import FILE, MODEL, PORT, ROOT, TOKEN, deploy, given, set_up
 
 
 @pytest.fixture
@@ -25,25 +21,6 @@ def world():
         world.do(c.AddUser(user(name, i=60 + number), "t-user"), SYSTEM)
     world.do(SetSecret("TOKEN", b"of alice"))
     return world
-
-
-def deploy(world, access=TOKEN, actor=ALICE, stored_by=None, folder=".idunno/models/m", ready=True, **more):
-    name = f"{folder}/{len(world.log)}/model.py"
-    files = (ModelFile("model.py", name, world.put(name, "x", stored_by or actor), 10, (block("x"),)),)
-    more.setdefault("sealed_env", b"file" * len(access.env_file))
-    version = world.do(c.Deploy("m", "python", files, 0, 0, 1_000, 0, 0, (N1,), access=access, **more), actor).version
-    if ready:
-        world.do(c.ReportWorker("m", version, N1), SYSTEM)
-    return version
-
-
-def set_up(world, version):
-    world.do(c.Assign("m", version, N1, ""), SYSTEM)
-    return world.do(c.ReportWorker("m", version, N1), SYSTEM).state
-
-
-def given(world, version):
-    return [one.sealed for one in world.machine.secrets.of_version(world.machine.registry.version("m", version))]
 
 
 @pytest.mark.parametrize("gift", [Share(MODEL, "alice", "bob"), Transfer(MODEL, "alice", "bob")])
