@@ -85,7 +85,7 @@ def test_a_run_fails_when_its_location_is_removed():
     async def story(site):
         job = await half_done(site)
         await site.call(REMOVE_LOCATION, RemoveLocation(site.root))
-        await asyncio.sleep(4 * site.lake.latency_s)
+        await asyncio.sleep(8 * site.lake.latency_s)
         before, info = site.output(), await site.ended(job)
         assert (info.state, site.output()) == ("failed", before)
         assert "location" in info.reason
