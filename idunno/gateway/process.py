@@ -170,7 +170,7 @@ class Process:
         self._change_host_names(routes)
 
     def _change_host_names(self, routes: Routes) -> None:
-        has_other_hosts = self._host_names.assign(routes.hosts)
+        has_other_hosts = self._host_names.assign(routes.hosts, routes.former_hosts)
         has_other_models = self._host_names.change_models([route.model for route in routes.changed], routes.gone)
         if has_other_hosts or has_other_models:
             for server in self._servers:

@@ -51,10 +51,14 @@ def urls_at(members: Sequence[Member], model: str, hosts: Sequence[str]) -> WebU
 
 def _assigned_url(host: str, origin: str) -> str:
     """TLS for a host name is a balancer's job, so its port is the usual one, not the node's."""
-    return f"https://{host}/" if origin.startswith("https:") else f"http://{host}:{urlsplit(origin).port}/"
+    if origin.startswith("https:"):
+        return f"https://{host}/"
+    return f"http://{host}:{urlsplit(origin).port}/"
 
 
 def _local_urls(members: Sequence[Member], model: str) -> list[str]:
+    if "" in model.split("."):  # no host name has an empty label
+        return []
     current = [member for member in members if not _predates_host_names(member.version)]
     origins = [urlsplit(url) for member in current for url in member.urls.get("", ())]
     local = [origin for origin in origins if origin.scheme == "http" and origin.hostname in ("127.0.0.1", "::1")]

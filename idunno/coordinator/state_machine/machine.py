@@ -187,7 +187,7 @@ class ClusterStateMachine(MachineState):
         machine.shares = Shares(reader.rows["share"])
         machine.audit = AuditLog(reader.rows["audit"])
         machine.secrets = SecretTable(reader.rows["secret"])
-        machine.configs = ConfigTable(reader.rows["config"])
+        machine.configs = ConfigTable(reader.rows["config"], reader.rows["former-host"])
         machine.references = machine.recount()
         return machine
 

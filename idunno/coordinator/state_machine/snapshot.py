@@ -106,6 +106,7 @@ KINDS: Final[dict[str, type[Any]]] = {
     "audit": AuditRecord,
     "secret": SecretRecord,
     "config": ConfigRecord,
+    "former-host": str,
     "end": End,
 }
 _DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[row]) for kind, row in KINDS.items()}  # type: ignore[valid-type]

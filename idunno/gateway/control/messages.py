@@ -103,6 +103,8 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     """The members that the roster does not list as present."""
     hosts: dict[str, AppHost] = {}
     """All host names that are assigned to models."""
+    former_hosts: tuple[str, ...] = ()
+    """Those that were assigned once, and are not now."""
 
 
 class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):

@@ -413,8 +413,18 @@ class GatewaySupervisor:
         applications = [with_tracking(self._machine, record) for record in found.values() if record is not None]
         removed = [name for name, record in found.items() if record is None]
         absent = [node.name for node in self._machine.roster.nodes() if node.presence != "present"]
-        hiding, hosts = self._current_clashes(), assigned_hosts(self._machine)
-        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, hiding, absent, hosts)
+        return Routes(
+            changed,
+            gone,
+            self._is_caught_up,
+            nodes,
+            applications,
+            removed,
+            self._current_clashes(),
+            absent,
+            hosts=assigned_hosts(self._machine),
+            former_hosts=self._machine.configs.former_hosts,
+        )
 
     def _current_clashes(self) -> list[tuple[str, str]]:
         """Only changed names are looked at, since a start sends routes again for each signature."""

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Final
 
 import msgspec
 
 from idunno.coordinator.state_machine.schema.records import Record
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
+
+FORMER_HOSTS_MAX: Final = 1_000
 
 
 class SetConfig(Record, frozen=True, tag="set-config"):
@@ -28,13 +32,16 @@ class ConfigRecord(Record, frozen=True):
 
 
 class ConfigTable:
-    """The names that have settings."""
+    """The names that have settings, and the host names that were removed from them."""
 
-    def __init__(self, records: Iterable[ConfigRecord] = ()) -> None:
+    def __init__(self, records: Iterable[ConfigRecord] = (), former_hosts: Iterable[str] = ()) -> None:
         self._records = {record.model: record for record in records}
+        self.former_hosts = tuple(former_hosts)  # oldest first; browsers may still have keys for them
 
     def capture(self) -> Iterator[Row]:
-        return (("config", record, 1 + len(record.config.env)) for record in self.records())
+        configs = (("config", record, 1 + len(record.config.env)) for record in self.records())
+        former_hosts = (("former-host", host, 1) for host in self.former_hosts)
+        return chain(configs, former_hosts)
 
     def records(self) -> list[ConfigRecord]:
         return list(self._records.values())
@@ -50,6 +57,9 @@ class ConfigTable:
         return {record.model: record.claimed_by for record in self._records.values() if record.claimed_by}
 
     def put(self, record: ConfigRecord) -> None:
+        known = (*self.former_hosts, *self.of(record.model).hosts)
+        former = [host for host in known if host not in record.config.hosts]
+        self.former_hosts = tuple(former[-FORMER_HOSTS_MAX:])
         if record.config:
             self._records[record.model] = record
         else:

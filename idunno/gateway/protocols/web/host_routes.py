@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, NotReady, PermissionDenied
+from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, NotFound, NotReady, PermissionDenied
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.core.keys import has_key
 from idunno.gateway.control.messages import WEB_APP, Address, AppHost
@@ -28,7 +28,8 @@ from idunno.gateway.protocols.web.routes import WebRouter
 
 CACHED_MAX: Final = 256
 """The values of Host whose router is kept."""
-LIVENESS_PATHS: Final = (b"/healthz", b"/v2/health/live")
+LIVENESS_PATHS: Final = (b"healthz", b"v2/health/live")
+"""A supervisor kills a node that fails these. Routers ignore the slashes around a path."""
 _find_names: Final = re.compile(rb"[\w.-]+").findall
 
 
@@ -69,7 +70,9 @@ class HostRouter:
         models = self._local_models(name)
         if len(models) > 1:
             return partial(_refuse, Conflict, f"{name} may mean several models, which differ in case: use /web/NAME/")
-        return self._app_router(name, AppHost(models[0])) if models else self._route_unknown
+        if models:
+            return self._app_router(name, AppHost(models[0]))
+        return self._route_former if name in hosts.former else self._route_unknown
 
     def _local_models(self, name: str) -> list[str]:
         return [] if self._address.is_open else self._hosts.local_models(name)
@@ -81,15 +84,23 @@ class HostRouter:
         return router if host.is_public else cors.with_preflights(self._origins, router)
 
     def _route_unknown(self, request: Request) -> Handler:
-        """Route a request for a name that may once have been an app's. Until the node has caught
-        up, it may even be one now."""
+        """Route a request for any other name. Until the node has caught up, it may be an app's."""
+        if not self._service.backend.is_caught_up and not self._is_liveness_check(request):
+            raise NotReady(CATCHING_UP)
+        return self._usual(request)
+
+    def _is_liveness_check(self, request: Request) -> bool:
+        """Only an open address serves them at names that it does not know."""
+        path = request.target.partition(b"?")[0]
+        return self._address.is_open and path.strip(b"/") in LIVENESS_PATHS
+
+    def _route_former(self, request: Request) -> Handler:
+        """Route a request for a name that was an app's, whose page may still be open (rule 2)."""
         headers = request.headers
-        if request.target.partition(b"?")[0] not in LIVENESS_PATHS:  # a supervisor kills a node that fails these
-            self._service.check_caught_up()
         is_browser = b"origin" in headers or b"sec-fetch-site" in headers
         if is_browser and _has_basic_key(request) and headers.get(b"origin") not in self._origins:
             raise PermissionDenied(
-                "no web app has this host name, so a browser's saved key is not accepted: if it is a name of this "
+                "this was the host of a web app, so a browser's saved key is not accepted: if it is a name of this "
                 "server, add it to `http_names` in node.toml"
             )
         return self._usual(request)

@@ -23,5 +23,11 @@ def test_a_host_name_is_shown_only_where_it_is_served(release, origins, hosts, e
     assert found == (expected, [f"{origins[-1]}/web/Shop/"])
 
 
+@pytest.mark.parametrize("model", ["shop.", "a..b"])
+def test_a_name_that_fits_no_host_has_only_its_path(model):
+    found = urls_at([SimpleNamespace(version="0.6.0", urls={"": [LOOPBACK]})], model, [])
+    assert found.shown() == [f"{LOOPBACK}/web/{model}/"]
+
+
 def test_a_cluster_without_http_has_no_urls():
     assert urls_at([SimpleNamespace(version="0.6.0", urls={})], "shop", ["a.example"]).json_fields() == {}

@@ -72,6 +72,18 @@ def test_settings_outlast_deploys_rollbacks_and_snapshots_but_no_undeploy(world)
     assert [one.owner for one in world.machine.secrets.records()] == ["alice"]
 
 
+def test_the_last_removed_host_names_are_remembered_until_they_are_assigned_again(world, monkeypatch):
+    monkeypatch.setattr("idunno.coordinator.state_machine.schema.configs.FORMER_HOSTS_MAX", 2)
+    world.do(change(hosts=("a.example", "b.example", "c.example")), ROOT)
+    world.do(change("host.b.example"), ROOT)
+    assert world.machine.configs.former_hosts == ("b.example",)
+    world.do(c.Undeploy("m"), ROOT)
+    world.machine = machine_from(snapshot_of(world.machine))
+    assert world.machine.configs.former_hosts == ("a.example", "c.example")
+    world.do(change(model="other", hosts=("a.example",)), ROOT)
+    assert world.machine.configs.former_hosts == ("c.example",)
+
+
 def test_workers_of_the_name_give_replicas_unless_the_version_has_its_own(world):
     version = deploy(world, replication="single")
     world.do(change(workers=3))

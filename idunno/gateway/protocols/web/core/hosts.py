@@ -20,13 +20,15 @@ class HostNames:
     def __init__(self, own: Iterable[str] = ()) -> None:
         self.own = frozenset({"localhost", *own})
         self.assigned: dict[str, AppHost] = {}
+        self.former: frozenset[str] = frozenset()  # assigned once, and not now
         self._spellings: dict[str, set[str]] = {}  # the names of all models, by their lower case
 
-    def assign(self, hosts: Mapping[str, AppHost]) -> bool:
-        """Replace the assigned names. Returns whether they have changed."""
-        before = self.assigned
+    def assign(self, hosts: Mapping[str, AppHost], former: Iterable[str] = ()) -> bool:
+        """Replace the assigned and the former names. Returns whether they have changed."""
+        before = self.assigned, self.former
         self.assigned = {name: host for name, host in hosts.items() if name not in self.own}
-        return self.assigned != before
+        self.former = frozenset(former)
+        return (self.assigned, self.former) != before
 
     def change_models(self, present: Iterable[str], gone: Iterable[str]) -> bool:
         """Returns whether a model has come or gone."""

@@ -39,8 +39,8 @@ class Front:
         self.site = self.server._site
         self.root = "" if address.protocol else "/web/shop"
 
-    def assign(self, hosts):
-        if self.hosts.assign(hosts):
+    def assign(self, hosts, former=()):
+        if self.hosts.assign(hosts, former):
             self.server.host_names_changed()
 
     def send(self, line, *headers, body=b"", host="localhost"):

@@ -109,7 +109,8 @@ def test_a_starting_node_shows_nothing_at_a_name_that_may_be_an_apps(at, address
     front = at(address)
     front.backend.is_caught_up = False
     assert [front.send("GET /v2", host=host) for host in (HOST, "shop.localhost")] == [503, 503]
-    assert front.send("GET /healthz", host=HOST if address.is_open else "localhost") == 200
+    for path in ("/healthz", "/healthz/?a", "//v2/health/live"):
+        assert front.send(f"GET {path}", host=HOST) == (200 if address.is_open else 503)
 
 
 def test_the_path_of_uploads_is_the_apps_too(at):
@@ -156,6 +157,8 @@ def test_a_browsers_key_serves_the_apps_own_pages_and_links(at, method, headers,
 
 def test_a_page_that_outlives_its_host_name_cannot_use_the_browsers_key(at):
     front, page = at(OPEN), "sec-fetch-site: same-origin"
+    assert front.send("GET /models", basic(KEY), page, host=HOST) == 200  # a name that no app has had
+    front.assign({}, former=[HOST])
     assert [front.send(f"GET {path}", basic(KEY), page, host=HOST) for path in ("/models", "/web/shop/")] == [403, 403]
     assert [front.send("GET /models", *headers, host=HOST) for headers in ([basic(KEY)], [BEARER, page])] == [200, 200]
 
