@@ -82,8 +82,9 @@ def reserved_owners(machine: ClusterStateMachine) -> list[UserRecord]:
 
 
 def always_reserved(machine: ClusterStateMachine) -> list[UserRecord]:
-    """The reservations without which a new cluster would delete settings or their secrets."""
-    owners = {owner for model, owner in model_owners(machine).items() if machine.configs.of(model).secrets}
+    """The reservations without which a new cluster would delete secrets, or give hosts away."""
+    guarded = {one.model for one in machine.configs.records() if one.config.secrets or one.config.hosts}
+    owners = {owner for model, owner in model_owners(machine).items() if model in guarded}
     owners |= {record.owner for record in machine.registry.all_versions() if record.custody}
     owners |= set(machine.configs.claims().values())
     return [user for user in reserved_owners(machine) if user.name in owners]

@@ -72,7 +72,7 @@ def recover(
             _show(report)
             if report.always_reserved:
                 note(
-                    f"{some_of(report.always_reserved, SHOWN_MAX)} own settings that a free name would lose, so these "
+                    f"{some_of(report.always_reserved, SHOWN_MAX)} own settings such as secrets or hosts, so these "
                     "names are reserved: `idunno token new --role user --name NAME` lets one log in"
                 )
             free = [name for name in report.owners if name not in report.always_reserved]

@@ -13,7 +13,6 @@ from idunno.coordinator.state_machine.ownership import first_owners, owner_of
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, SetConfig
 from idunno.coordinator.state_machine.schema.records import (
-    KEPT,
     MOVED,
     NOT_CONFIGURED,
     Configured,
@@ -110,14 +109,9 @@ def _check_running(machine: MachineState, old: ConfigRecord, config: ModelConfig
         version = f"version {record.version} of {old.model}"
         if record in overruled:
             has = "a GPU" if record.needs.gpu else f"secrets of {deployer_of(record)}"
-            how = (
-                f" to run `idunno owner transfer --all-of {deployer_of(record)} --to {record.owner}`"
-                if record.custody == KEPT
-                else ""
-            )
             raise PermissionDenied(
                 f"{version} has {has}, so you may not change its variables, secrets or ports: "
-                f"ask an admin{how}, or deploy a version yourself first"
+                "ask an admin to change them, or deploy a version yourself first; see `idunno docs secrets`"
             )
         if config.has_access and not old.config.has_access and (why := trust.why_no_access(record)):
             raise PermissionDenied(f"{version} cannot have secrets or ports, because {why}")

@@ -12,7 +12,7 @@ from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine import fitting, hand_over, trust
 from idunno.coordinator.state_machine.config_changes import configure_versions
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
-from idunno.coordinator.state_machine.ownership import first_owners, owner_of
+from idunno.coordinator.state_machine.ownership import first_owners
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
@@ -28,6 +28,7 @@ from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, M
 from idunno.coordinator.state_machine.state.block_references import model_blocks
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
 from idunno.models.hosted.config import CONFIG_SINCE
+from idunno.wire.calls import Actor, Role
 
 
 def _needs(machine: MachineState, model: str, version: int) -> bool:
@@ -37,16 +38,16 @@ def _needs(machine: MachineState, model: str, version: int) -> bool:
 def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec.Struct:
     for node in command.assign:
         machine.roster.node(node)
-    if command.access and not machine.registry.earlier_result(command.model, caller.request):
+    is_retry = machine.registry.earlier_result(command.model, caller.request) is not None
+    if command.access and not is_retry:
         trust.check_deploy(machine, command, caller.actor.name)
+    if machine.roster.machine_version >= CONFIG_SINCE and not is_retry:
+        _check_settings_accepted(machine, command, caller.actor)
+        command = _marked_if_indirect(machine, command, caller.actor.name)
     old = machine.registry.versions(command.model)
     if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
         command = msgspec.structs.replace(command, keep_owner=True)
     owner, *co_owners = first_owners(machine, command, caller.actor)
-    if machine.roster.machine_version >= CONFIG_SINCE and not machine.registry.earlier_result(
-        command.model, caller.request
-    ):
-        command = _checked_against_settings(machine, command, caller.actor.name)
     if claimed_by := machine.configs.record(command.model).claimed_by:
         owner, co_owners = claimed_by, []
     done = machine.registry.deploy(
@@ -80,27 +81,29 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     return done
 
 
-def _checked_against_settings(machine: MachineState, command: c.Deploy, deployer: str) -> c.Deploy:
-    """The command, which now says whether it is indirect. Raises Conflict, PermissionDenied."""
-    model, claimed_by = command.model, machine.configs.record(command.model).claimed_by
-    if (
-        claimed_by
-        and not command.keep_owner
-        and deployer not in (claimed_by, *machine.shares.co_owners(MODEL, model, claimed_by))
-    ):
+def _check_settings_accepted(machine: MachineState, command: c.Deploy, actor: Actor) -> None:
+    """An admin may deploy any name, and might not notice a user's settings. Raises Conflict."""
+    model, settings = command.model, machine.configs.record(command.model)
+    if command.keep_owner or not actor.may(Role.ADMIN):
+        return
+    owner = settings.claimed_by
+    if owner and actor.name not in (owner, *machine.shares.co_owners(MODEL, model, owner)):
         raise Conflict(
-            f"{claimed_by} has given the name {model} settings (`idunno config {model}`): deploy with `--keep-owner` "
+            f"{owner} has given the name {model} settings (`idunno config {model}`): deploy with `--keep-owner` "
             f"to accept them, or delete them with `idunno undeploy {model}`"
         )
-    takes_over = not command.keep_owner and not claimed_by and deployer != owner_of(machine, MODEL, model)
-    if takes_over and machine.configs.record(model).is_by_user and (command.access.secret_names or command.needs.gpu):
+    if settings.is_by_user and (command.access or command.needs.gpu):
         raise Conflict(
-            f"a user's variables (`idunno config {model}`) could misuse your secrets or the GPU: unset them, "
-            "or deploy with `--keep-owner` to accept them"
+            f"a user's settings (`idunno config {model}`) could misuse this version's secrets, ports or GPU: "
+            "unset the variables, secrets and ports, or deploy with `--keep-owner` to accept them"
         )
+
+
+def _marked_if_indirect(machine: MachineState, command: c.Deploy, deployer: str) -> c.Deploy:
+    """Raises PermissionDenied if such a version would get secrets or ports."""
     is_indirect = trust.is_indirect(machine, command, deployer)
-    if is_indirect and machine.configs.of(model).has_access:
-        raise PermissionDenied(f"{model} has secrets or ports, so this version is refused: {trust.INDIRECT}")
+    if is_indirect and machine.configs.of(command.model).has_access:
+        raise PermissionDenied(f"{command.model} has secrets or ports, so this version is refused: {trust.INDIRECT}")
     return msgspec.structs.replace(command, is_indirect=is_indirect)
 
 

@@ -206,8 +206,11 @@ def test_an_admin_does_not_take_over_a_users_variables_unawares(world):
     world.do(change(env={"API_URL": "elsewhere"}))
     deploy(world, NO_ACCESS)
     world.do(SetSecret("TOKEN", b"of root"), ROOT)
-    with pytest.raises(Conflict):
-        deploy(world, TOKEN, ROOT)
+    for gift in (Share(MODEL, "alice", "bob"), Transfer(MODEL, "alice", ROOT.name)):
+        world.do(gift)
+        for access in (TOKEN, Access(ports=(80,))):
+            with pytest.raises(Conflict):
+                deploy(world, access, ROOT)
     deploy(world, TOKEN, ROOT, keep_owner=True)
 
 
