@@ -14,12 +14,12 @@ from typing import Any, Final, TypeAlias
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
-from idunno.models import model_toml
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import entry_of, import_object, kind, models_in_use, settings_of
 from idunno.models.kinds.interface import Kind, Predictor, Setup
-from idunno.models.kinds.launch import Start, launch_of
+from idunno.models.kinds.launch import Start
+from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.usage import files_below
 from idunno.models.requirements.install_options import python_warnings
 from idunno.models.signature import Signature
@@ -69,7 +69,7 @@ def load_model(
         return BatchedModel(*_load(model_kind, setup, on_parts))
     files = files_below(path)
     releases = ReleaseWatch(files, models_in_use(model_kind, files, os.path.relpath(entry, path)))
-    start = launch_of(path).start or Start()
+    start = RunFiles.in_folder(path).launch.start or Start()
     other_pythons = python_warnings(pythons.unmet(start.pythons), relaxed.lock_of(path))
     try:
         model, signature = _load(model_kind, setup, on_parts)
@@ -93,10 +93,8 @@ def _load(
     if in_place:
         hooks.install()
     with _running_code(path) if model_kind.runs_code else nullcontext():
-        if model_kind.runs_code and not (launch := launch_of(path)).app:  # an app orders its own path
-            sys.path += [str(path / one) for one in launch.path]
-        if model_kind.runs_code and relaxed.mode(path):
-            old_pickles.enable()
+        if model_kind.runs_code:
+            _prepare_imports(path)
         loaded: Model | Predictor = import_object(model_kind.load)(setup)
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
             import pandas  # noqa: F401 - a deploy fails without it, not the first row
@@ -115,11 +113,19 @@ def _load(
     return model, signature
 
 
+def _prepare_imports(folder: Path) -> None:
+    launch = RunFiles.in_folder(folder).launch
+    if not launch.app:  # an app orders its own path
+        sys.path += [str(folder / one) for one in launch.path]
+    if relaxed.mode(folder):
+        old_pickles.enable()
+
+
 def _allows_in_place(setup: Setup) -> bool:
     """A version that an earlier release has stored runs as it did."""
     if setup.signature is not None:
         return setup.signature.in_place
-    return setup.prove and model_toml.of_folder(setup.folder).accelerate
+    return setup.prove and RunFiles.in_folder(setup.folder).toml.accelerate
 
 
 def adapt(loaded: Model | Predictor, folder: Path) -> PredictorModel | SelfDescribing:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from typing import Any, TypedDict, Unpack
 
 from idunno.client import compat
 from idunno.client.connection.base import Base, log, new_request
@@ -26,9 +28,45 @@ from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
 from idunno.wire.calls import A, Empty, Method, Q
 
 
+class DatasetOptions(TypedDict, total=False):
+    """The arguments of `infer` that apply to a dataset job."""
+
+    batch_size: int
+    keep: str | Sequence[str]
+    keep_all: bool
+    column: str
+    names: Sequence[str]
+    params: Mapping[str, Any] | None
+    retain: str | float | timedelta | None
+    format: str
+    escape_formulas: bool
+    schema: Mapping[str, str] | None
+    per_file: bool
+    all: bool
+    retry_errors: bool
+    dry_run: bool
+    delete: bool
+    share_results: bool
+    max_errors: int | str | None
+    include: str | Sequence[str]
+    exclude: str | Sequence[str]
+    where: str | Sequence[str]
+    keep_history: bool
+    check_paths: bool
+
+
 class Schedules(Base):
     async def add_schedule(
-        self, /, name: str, model: str, data: str, *, output: str, cron: str, time_zone: str = "UTC", **options: Any
+        self,
+        /,
+        name: str,
+        model: str,
+        data: str,
+        *,
+        output: str,
+        cron: str,
+        time_zone: str = "UTC",
+        **options: Unpack[DatasetOptions],
     ) -> ScheduleInfo:
         """Create or update a schedule, which runs a dataset job as you from then on.
 

@@ -11,23 +11,24 @@ from msgspec.structs import replace
 
 from idunno.base import text
 from idunno.ipc.masking import Mask
-from idunno.models import model_toml
 from idunno.models.hosted.variables import checked_variables
-from idunno.models.kinds.launch import launch_of
+from idunno.models.kinds.run_files import RunFiles
 from idunno.models.signature import Signature
 
 
 def variables_of(folder: Path) -> dict[str, str]:
     """The plain variables of a model. Raises InvalidArgument."""
-    return checked_variables(model_toml.of_folder(folder).env | launch_of(folder).env)
+    return checked_variables(RunFiles.in_folder(folder).variables())
 
 
 def set_variables(
     folder: Path, secrets: Mapping[str, str], name_variables: Mapping[str, str], name_secrets: Mapping[str, str]
 ) -> None:
-    """Call this only in a process of the model's own, before its code is imported. The deploy's
-    flags override the name's settings, which override model.toml."""
-    os.environ.update({**variables_of(folder), **name_variables, **name_secrets, **launch_of(folder).env, **secrets})
+    """Call this only in a process of the model's own, before its code is imported."""
+    files = RunFiles.in_folder(folder)
+    checked_variables(files.variables())
+    os.environ.update(files.variables({**name_variables, **name_secrets}))
+    os.environ.update(secrets)
     time.tzset()
     hidden = [*secrets.values(), *name_secrets.values()]
     text.MASKS[:] = [Mask(hidden).text] if hidden else []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -52,8 +51,3 @@ def launch_in(entry: bytes) -> Launch:
         return msgspec.json.decode(entry, type=_Entry).launch
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidArgument(f"{ENTRY} is damaged ({error}): delete it") from None
-
-
-def launch_of(folder: Path) -> Launch:
-    """From a worker's folder of a model. Raises InvalidArgument."""
-    return launch_in((folder / ENTRY).read_bytes()) if (folder / ENTRY).is_file() else Launch()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from pathlib import Path
 
@@ -42,7 +42,9 @@ class RunFiles:
 
         def read(name: str) -> bytes | None:
             path = folder / name
-            return path.read_bytes() if path.is_file() else None
+            if not path.is_file() or (name == model_toml.NAME and path.stat().st_size > model_toml.FILE_BYTES_MAX):
+                return None
+            return path.read_bytes()
 
         return cls(read)
 
@@ -59,3 +61,7 @@ class RunFiles:
     @cached_property
     def requirements(self) -> StoredRequirements:
         return StoredRequirements(self._read(requirements.NAME) or b"")
+
+    def variables(self, of_name: Mapping[str, str] | None = None) -> dict[str, str]:
+        """The deploy's flags override the variables of the name, which override model.toml."""
+        return {**self.toml.env, **(of_name or {}), **self.launch.env}

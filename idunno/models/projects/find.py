@@ -24,8 +24,9 @@ from idunno.models.kinds import FoundModel, find_model, kind
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import Launch, Start, launch_of
+from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.repositories import Choices
+from idunno.models.kinds.run_files import RunFiles
 from idunno.models.packages.choosing import LISTS, Packages, cannot_install, packages_of
 from idunno.models.packages.selection import DEVELOPMENT
 from idunno.models.projects import apps, saved_models, sending
@@ -49,7 +50,7 @@ def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions
     options = replace(options, path=options.path or str(path))
     options.check(api, choices)
     if not (options.web or api or choices) and (exported := _exported(path)) is not None:
-        return _finished(path, exported, launch_of(path), options, is_discovered=False)
+        return _finished(path, exported, RunFiles.in_folder(path).launch, options, is_discovered=False)
     try:
         return _in_folder(path, api, choices, options) if path.is_dir() else _of_file(path, api, choices, options)
     except RecursionError:
@@ -197,7 +198,7 @@ def _exported(path: Path) -> FoundModel | None:
         made_file(name, b"") if Path(name).name == sending.PLACEHOLDER else model_file(path / name, name)
         for name in map(check_file_name, export.hidden)
     ]
-    start = launch_of(path).start or Start()
+    start = RunFiles.in_folder(path).launch.start or Start()
     files = [*files_in(path, generated=2), *hidden]
     return FoundModel(export.runtime, files, machine_version=8, warnings=start.differences)
 

@@ -61,8 +61,8 @@ def run_spec(runtime: str, files: RunFiles, flags: RecordedFlags, config: ModelC
     launch, toml = files.launch, files.toml
     secrets_of_name = [name for name in config.secrets if name not in launch.env]
     secrets = tuple(dict.fromkeys([*flags.access.secret_names, *secrets_of_name]))
-    variables = {**toml.env, **config.env, **launch.env}
-    own_variables = {**toml.env, **launch.env}
+    variables = files.variables(config.env)
+    own_variables = files.variables()
     return RunSpec(
         runtime=runtime,
         launch=launch,

@@ -9,7 +9,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.text import some_of
 from idunno.models.hosted.web import NO_ROUTE
 from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
-from idunno.models.kinds.launch import launch_of
+from idunno.models.kinds.run_files import RunFiles
 from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runtimes.common import openapi
 from idunno.runtimes.web.host import Host
@@ -18,7 +18,7 @@ from idunno.runtimes.web.starting import start_app
 
 
 def load(setup: Setup) -> Predictor:
-    launch = launch_of(setup.folder)
+    launch = RunFiles.in_folder(setup.folder).launch
     host = start_app(setup.folder, launch)
     warnings: list[str] = []
     fields = _checked_fields(host, launch.route, warnings) if launch.route and setup.signature is None else {}

@@ -11,8 +11,8 @@ from types import ModuleType
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
-from idunno.models import model_toml
 from idunno.models.kinds.launch import GUNICORN, RUNSERVER, Launch, Start
+from idunno.models.kinds.run_files import RunFiles
 from idunno.runner.web import main_thread
 from idunno.runtimes.web import importing, prefixes
 from idunno.runtimes.web.compat import start_stored
@@ -37,7 +37,7 @@ def start_app(folder: Path, launch: Launch) -> Host:
     """Raises ModelFailed, and whatever the app's code raises."""
     if launch.start is None:
         return start_stored(folder, launch)
-    serving = Serving(folder, model_toml.of_folder(folder).threads)
+    serving = Serving(folder, RunFiles.in_folder(folder).toml.threads)
     prefixes.install()
     after_import(_NO_GREEN_THREADS)
     work = _run_script if launch.start.script else _import

@@ -6,6 +6,8 @@ import typing
 import click
 
 from idunno.cli.root import cli
+from idunno.features.schedules.client import DatasetOptions
+from idunno.jobs.datasets.spec import DatasetSpec
 
 
 def commands(group):
@@ -26,3 +28,7 @@ def test_the_typed_options_of_a_command_are_those_that_it_takes():
             assert passed == set(options.__annotations__), command.name
             checked.add(command.name)
     assert {"deploy", "try", "grep"} <= checked
+
+
+def test_the_typed_options_of_a_schedule_are_those_of_a_dataset_job():
+    assert {*DatasetOptions.__annotations__, "model", "input", "output"} == set(DatasetSpec.__struct_fields__)
