@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Unpack
 
 import click
@@ -13,7 +15,7 @@ from idunno.base.compat import batch_rejection_in, unanswered_replay_in
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import owners, render
 from idunno.cli.common.deployed import show_deployed
-from idunno.cli.common.options import BATCH, LOCAL, MODEL, TEXT, Count, Section, command, repeated
+from idunno.cli.common.options import BATCH, LOCAL, MODEL, TEXT, Count, Section, command, repeated, settings
 from idunno.cli.common.project_options import (
     ProjectFlags,
     key_values,
@@ -21,7 +23,7 @@ from idunno.cli.common.project_options import (
     project_options,
     repeat_in_suggestions,
 )
-from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.cli.common.running import agree, can_ask, connect, note, result, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
@@ -48,6 +50,8 @@ _ERRORS_OF_THE_MODEL: Final = (
 """An unknown category raises none of these. A pickle of another release often does."""
 SLOW_S: Final = 10.0
 """After this long, a deploy reports each worker's failure as soon as it happens."""
+SETTINGS_S: Final = 2.0
+"""How long a dry run waits for the settings of the name."""
 
 
 class DeployOptions(ProjectFlags):
@@ -186,7 +190,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     _check_usage(options)
     repeat_in_suggestions(but={"name", "path", "dry_run", *ProjectFlags.__annotations__})
     if options["dry_run"]:
-        _show_plan(_request(name, path, options), path)
+        _show_plan(_with_settings(_request(name, path, options)), path)
         return
     if not (options["yes"] or options["keep_owner"]):
         owners.ask_before_taking(name)
@@ -402,6 +406,34 @@ def _version_notes(info: ModelInfo, options: DeployOptions, urls: list[str]) -> 
         yield f"version {version} is from {render.printable(info.source)}"
     for url in urls:
         yield f"it is served at {url}"
+
+
+def _with_settings(request: DeployRequest) -> DeployRequest:
+    """The request of a dry run, with the settings of its name if a cluster answers."""
+    import asyncio
+
+    from idunno.client.connection.locate import locate
+
+    where = settings().cluster
+    is_expected = bool(where or os.environ.get("IDUNNO_CLUSTER"))
+    try:
+        locate(where, os.environ)
+        is_expected = True
+        return asyncio.run(_read_settings(request, where, settings().timeout_s or SETTINGS_S))
+    except (IdunnoError, OSError) as error:
+        if is_expected:
+            note(f"the settings of {request.model} are not considered: {error}")
+        return request
+
+
+async def _read_settings(request: DeployRequest, where: str | None, timeout_s: float) -> DeployRequest:
+    from idunno.client.serving.stored import kept_files
+    from idunno.features.config.client import config_of
+
+    async with await connect(where, timeout_s) as cluster:
+        config = await config_of(cluster, request.model)
+        kept = await kept_files(cluster, request.model, config)
+    return replace(request, project=replace(request.project, config=config, kept_files=kept))
 
 
 def _show_plan(request: DeployRequest, path: str) -> None:

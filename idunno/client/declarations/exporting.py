@@ -21,9 +21,9 @@ from idunno.client import compat
 from idunno.client.declarations import cluster_file, omissions
 from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry
 from idunno.client.declarations.current import claimed_names, entry_with, own_name, tracking_of
-from idunno.client.deploy.stored import is_stored, origin_of_version, stored_bytes, stored_run_files, stored_spec
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.hub.sources import PREFIX
+from idunno.client.serving.stored import is_stored, origin_of_version, stored_bytes, stored_run_files, stored_spec
 from idunno.features.accuracy.api import Tracking
 from idunno.features.config.client import config_of
 from idunno.features.replicas import client as replicas

@@ -23,9 +23,9 @@ from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.deploy.finding import NO_PROJECT, find_files, project_at
 from idunno.client.deploy.request import DeployRequest, Listener, Rollout
 from idunno.client.deploy.steps import run_deploy
-from idunno.client.deploy.stored import is_stored, origin_of_version, stored_run_files
 from idunno.client.hub.downloads import STALL_S, pin
 from idunno.client.hub.sources import source_of
+from idunno.client.serving.stored import is_stored, origin_of_version, stored_run_files
 from idunno.client.sources import mlflow
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with

@@ -31,7 +31,7 @@ def announce_plan(plan: VersionPlan, listener: Listener) -> None:
         tell = listener.warn if plan.spec.overridden else listener.inform
         tell(settings_note(plan.request.model, plan.spec))
     if plan.dropped:
-        listener.warn(dropped_warning(plan.request.model, plan.dropped))
+        listener.warn(dropped_warning(plan.request.model, plan.dropped, is_declared=plan.source.is_declared))
         if listener.confirm_dropped is not None:
             listener.confirm_dropped()
 

@@ -50,8 +50,10 @@ def dropped_counts(old: WorkerCounts, new: WorkerCounts, of_name: WorkerCounts) 
     ]
 
 
-def dropped_warning(model: str, dropped: Sequence[Dropped]) -> str:
+def dropped_warning(model: str, dropped: Sequence[Dropped], *, is_declared: bool = False) -> str:
     text = f"warning: the serving version has {some_of([one.what for one in dropped])}; a new one inherits no options"
+    if is_declared:  # the next `apply` of a config table would undo the command
+        return f"{text}, so add them to the cluster file to keep them"
     if repeated := _as_words(one for one in dropped if not one.is_setting):
         text += f", so repeat `{repeated}`"
     if settings := _as_words(one for one in dropped if one.is_setting):

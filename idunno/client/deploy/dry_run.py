@@ -1,4 +1,4 @@
-"""What a deploy would send, found without a cluster."""
+"""What a deploy would send. This needs no cluster."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from idunno.base.errors import InvalidArgument
+from idunno.client.deploy.announcing import settings_note
 from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.replicas import client as replicas
@@ -16,6 +17,7 @@ from idunno.models.hosted.replication import WorkerCounts, is_one_process
 from idunno.models.kinds.repositories import Choices
 from idunno.models.runs.options import ProjectOptions, as_names, as_path
 from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.models.runs.supplied import unsupplied
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,11 +85,14 @@ def dry_run(request: DeployRequest, path: str | os.PathLike[str]) -> DeployPlan:
         raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
     project = replace(request.project, model=model, access=Access(tuple(request.secrets), tuple(request.ports)))
     found = find_local_files(local, replace(request, project=project))
-    spec = run_spec(found.runtime, found.run_files, RecordedFlags(project.access, request.needs, request.counts))
+    flags = RecordedFlags(project.access, request.needs, request.counts)
+    spec = run_spec(found.runtime, found.run_files, flags, project.config)
     choice = replicas.choice_for(spec)
 
     files = {file.name: file.size for file in found.files}
-    notes, warnings = list(found.notes), [*found.other_pythons, *found.warnings]
+    notes, warnings = list(found.notes), [*found.other_pythons, *unsupplied(found.warnings, spec.config)]
+    if spec.config:
+        notes.append(settings_note(model, spec))
     if choice.note:
         notes.append(choice.note)
     if choice.warning:

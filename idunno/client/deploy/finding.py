@@ -43,6 +43,11 @@ class Source:
     fingerprint: str = ""
     checks: Sequence[Check] = ()  # it serves only after these have passed
 
+    @property
+    def is_declared(self) -> bool:
+        """Whether a cluster file asks for it."""
+        return not self.resolved.inherits_needs
+
 
 async def find_source(
     client: Base, request: DeployRequest, provisions: Provisions, listener: Listener, copies: AsyncExitStack
@@ -78,7 +83,14 @@ async def find_source(
 def project_at(resolved: Resolved, request: DeployRequest, provisions: Provisions) -> ProjectOptions:
     """The request's options, with what discovery must know of the rest of the deploy."""
     path = resolved.source or str(resolved.path)
-    return replace(request.project, model=request.model, path=path, access=provisions.access, config=provisions.config)
+    return replace(
+        request.project,
+        model=request.model,
+        path=path,
+        access=provisions.access,
+        config=provisions.config,
+        kept_files=provisions.kept_files,
+    )
 
 
 async def find_files(

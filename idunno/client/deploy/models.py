@@ -16,7 +16,6 @@ from idunno.client.deploy import removals
 from idunno.client.deploy.checking import checked_rule
 from idunno.client.deploy.request import DeployRequest, Listener, Rollout
 from idunno.client.deploy.setup_progress import reporting_setup
-from idunno.client.deploy.steps import run_deploy
 from idunno.client.deploy.waiting import until_deployed
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
@@ -166,6 +165,8 @@ class Models(Base):
 
         >>> await cluster.deploy("digits", "digits.onnx")
         """
+        from idunno.client.deploy.steps import run_deploy  # it would slow every command
+
         request = DeployRequest(
             model,
             path,

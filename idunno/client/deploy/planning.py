@@ -7,19 +7,19 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFound
-from idunno.base.text import some_of
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
 from idunno.client.deploy.dropped import Dropped, dropped_counts, dropped_flags
+from idunno.client.deploy.env_files import check_hides_env_files
 from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest
-from idunno.client.deploy.stored import serving_version, stored_spec
+from idunno.client.serving.stored import serving_version, stored_spec
 from idunno.client.sources import models as sources
 from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import check_variables
-from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
+from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
@@ -61,9 +61,8 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     )
 
     serving = await serving_version(client, request.model)
-    _check_hides_env_file(found, serving)
-    await asyncio.to_thread(_check_hides_secrets, found, serving, spec.config)
-    choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=not resolved.inherits_needs)
+    await asyncio.to_thread(check_hides_env_files, found, serving, spec.config)
+    choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=source.is_declared)
     dropped = [] if serving is None else await _dropped(client, serving, source, spec, choice.counts)
     return VersionPlan(request, checked, replace(source, found=found), spec, needs, choice, dropped)
 
@@ -78,29 +77,6 @@ async def _check_keeps_app(client: Base, model: str, found: FoundModel) -> None:
             )
 
 
-def _check_hides_env_file(found: FoundModel, serving: StoredModel | None) -> None:
-    """Raises InvalidArgument if a forgotten --env-file would publish that file."""
-    if serving is None or not serving.access.env_file:
-        return
-    added = {file.name for file in found.files} - {file.path for file in serving.files}
-    if exposed := sorted(name for name in added if name.endswith(".env")):
-        raise InvalidArgument(
-            f"every user could read {some_of(exposed)}: add `--env-file FILE`, or name it in {IGNORE}"
-        )
-
-
-def _check_hides_secrets(found: FoundModel, serving: StoredModel | None, config: ModelConfig) -> None:
-    """Raises InvalidArgument if the file of a `config --env-file` would be published."""
-    published = {file.path for file in serving.files} if serving is not None else set()
-    for file in found.files:
-        if file.path is None or not file.name.endswith(".env") or file.name in published:
-            continue
-        if secrets := sorted(names_in(file.path).intersection(config.secrets)):
-            raise InvalidArgument(
-                f"every user could read {file.name}, which sets the secret {some_of(secrets)}: name it in {IGNORE}"
-            )
-
-
 async def _dropped(
     client: Base, serving: StoredModel, source: Source, spec: RunSpec, counts: WorkerCounts
 ) -> list[Dropped]:
@@ -110,7 +86,7 @@ async def _dropped(
         return []
     env_file = await asyncio.to_thread(_former_env_file, source.found, serving)
     dropped = dropped_flags(old, spec, env_file)
-    if source.resolved.inherits_needs:  # in a cluster file, an omitted count means its default
+    if not source.is_declared:  # in a cluster file, an omitted count means its default
         dropped += dropped_counts(old.flags.counts, counts, spec.config.counts)
     if dropped:
         try:

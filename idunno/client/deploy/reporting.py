@@ -15,7 +15,6 @@ from idunno.client.deploy.request import Listener, Rollout
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words
 from idunno.client.serving.signatures import deploy_notices, stored_signature, vectors_notice
-from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.refusals.client import warn_of_refusals
 from idunno.features.replay.core import fails_all, in_words
@@ -54,7 +53,7 @@ async def report_version(
             listener.warn(text)
     _report_replay(info, before, rollout, listener)
     if not plan.source.checks and (text := _untried_notice(info, signature, plan.spec)):
-        listener.inform(await _health_notice(client, info) or text)
+        listener.inform(_health_notice(info, plan.spec) or text)
 
     for text in await last_warnings(client, plan.source.found, signature):
         gap = "\n" if "\n" in text else ""
@@ -95,12 +94,11 @@ async def _predecessor(client: Base, info: ModelInfo, deadline: Deadline) -> int
     return 0
 
 
-async def _health_notice(client: Base, info: ModelInfo) -> str:
+def _health_notice(info: ModelInfo, spec: RunSpec) -> str:
     """Says so if the version has passed a health path."""
-    with suppress(IdunnoError):  # the model is deployed all the same
-        if info.runtime == WEB and (path := (await config_of(client, info.model)).health):
-            return f"version {info.version} passes its health path {path}"
-    return ""
+    if spec.runtime != WEB or not spec.config.health:
+        return ""
+    return f"version {info.version} passes its health path {spec.config.health}"
 
 
 def _untried_notice(info: ModelInfo, signature: Signature | None, spec: RunSpec) -> str:

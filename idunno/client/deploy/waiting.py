@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
-from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import Listener
 from idunno.client.deploy.setup_progress import reporting_setup
 from idunno.client.serving.failures import shortened
@@ -21,6 +20,9 @@ from idunno.features.refusals.client import warn_of_refusals
 from idunno.models.kinds import FoundModel
 from idunno.models.runs.options import ProjectOptions
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
+
+if TYPE_CHECKING:
+    from idunno.client.deploy.planning import VersionPlan
 
 FAILURE_CHARS: Final = 900
 """The most of a failed deploy's reason, which ends with the last lines of a process."""

@@ -30,10 +30,12 @@ from idunno.models.projects.differences import Given, differences
 from idunno.models.projects.folder import TESTS, Folder, Import, joined, parents
 from idunno.models.projects.starting import Choice
 from idunno.models.runs.options import ProjectOptions
+from idunno.models.runs.supplied import names_in
 from idunno.models.starts.credentials import redacted
 from idunno.models.starts.servers import PYTHON
 
 _MODEL: Final = re.compile(r"(?i)[^*]*\w\.(pkl|pickle|joblib|sav|bin|skops|onnx|pth?|h5|hdf5|keras|cbm|ubj|bst|tflite)")
+_ENV_FILE: Final = re.compile(r"\.env(\.prod\w*)?$")
 _BY_FILE: Final = "<project>"
 """Marks the paths that begin with `__file__`, which do not depend on the working directory."""
 
@@ -66,10 +68,15 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
 
     named = sending.named_files(folder, used, code, [*env.values(), *start.arguments, secrets])
     files, left_out = sending.choose_files(folder, named, only_named=only_named)
+    if kept := sorted(options.kept_files & _unnamed(left_out)):
+        files, left_out = sending.choose_files(folder, named.union(kept), only_named=only_named)
     sent = {file.name: file for file in (*files, *toml_files(folder.root / model_toml.NAME))}
 
     notes = [_serving(app, choice, launch.directory, settings.threads)]
     lacks = [*(one.text for one in differing), *_unsent(folder.skipped | left_out, code)]
+    if kept:
+        notes.append(f"{some_of(kept)} is sent again, because a secret may name it; {IGNORE} changes that")
+    lacks += _unsent_for_secrets(folder, _unnamed(left_out), options.config.secrets)
     for path, name in _absent(folder, marked, launch.directory):
         if same := _meant(folder, app, name, list(sent)):
             sent[name] = model_file(folder.files[same], name)
@@ -240,6 +247,31 @@ def _missing_model(folder: Folder, path: str, modules: Sequence[str]) -> str:
     how = f"run {writers[0]} first, which seems to write it" if writers else "put it there first"
     how = "run `dvc pull` first" if ".dvc/" in folder.skipped else how
     return f"the app names {path}, which is not in {folder.root}: if it needs the file, {how}"
+
+
+def _unnamed(left_out: Mapping[str, str]) -> set[str]:
+    """The files that are left out only because nothing names them."""
+    return {name for name, why in left_out.items() if why != sending.CREDENTIALS}
+
+
+def _unsent_for_secrets(folder: Folder, unnamed: set[str], secrets: Sequence[str]) -> Iterator[str]:
+    """Warnings on the files that the project's env files name. These are not sent, because the
+    secrets of the name may have other values."""
+    if not secrets:
+        return
+    for name in (*folder.skipped, *folder.files):
+        path = folder.root / name
+        if not _ENV_FILE.search(name) or not path.is_file():
+            continue
+        try:
+            text = _text_of(path) if names_in(path).intersection(secrets) else ""
+        except OSError:
+            continue
+        if files := sorted(unnamed & sending.named_files(folder, [], CodePaths({}), [text])):
+            yield (
+                f"{name} names {some_of(files)}, which is left out: if the app needs it, "
+                f"`!{files[0]}` in {IGNORE} sends it, for all users to read"
+            )
 
 
 def _unsent(left_out: Mapping[str, str], code: CodePaths) -> Iterator[str]:

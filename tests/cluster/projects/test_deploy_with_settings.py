@@ -51,6 +51,7 @@ def test_a_terminal_asks_before_it_drops_flags_and_its_command_keeps_them(cluste
         cluster.look("deploy", "m", str(project))
 
     cluster.look(*shlex.split(told[-1].splitlines()[-1])[1:])
+    assert "uses env.LIMIT, secret.TOKEN" in cluster.look("deploy", "m", str(project), "--dry-run")
     assert "version 2" in cluster.look("deploy", "m", str(project))
     assert client.predict("m", [1]).outputs == [["a 'b'", "first"]]
     assert client.model_settings("m").workers == 0

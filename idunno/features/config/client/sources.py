@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from idunno.base.errors import NotFound
 from idunno.client.connection.base import Base
-from idunno.client.deploy.stored import stored_run_files
+from idunno.client.serving.stored import stored_run_files
 from idunno.features.config.api import ConfigInfo, StoredConfig
 from idunno.features.config.client import stored_config
 from idunno.features.config.core import CONFIG, DEPLOY, MODEL_TOML, settings_of

@@ -11,6 +11,7 @@ from blake3 import blake3
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
+from idunno.client.serving.stored import kept_files
 from idunno.features.secrets import api
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.hosted.access import Access, checked_ports
@@ -29,6 +30,7 @@ class Provisions:
     access: Access
     env_file: api.SealedEnv
     config: ModelConfig  # of the name
+    kept_files: frozenset[str] = frozenset()  # as in ProjectOptions
 
     def fingerprint(self, of_model: str) -> str:
         """The same model with another .env file is another deploy. The result is public."""
@@ -64,7 +66,7 @@ async def provisions_of(
         await client._check_upgraded(api.SINCE, "a version with secrets or a network")
     await check_has_secrets(client, names)
     sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values)) if values else api.SealedEnv()
-    return Provisions(access, sealed, config)
+    return Provisions(access, sealed, config, await kept_files(client, model, config))
 
 
 async def check_has_secrets(client: Base, names: Sequence[str]) -> None:

@@ -9,6 +9,7 @@ from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.client.declarations.cluster_file import read, write
 from idunno.client.deploy.announcing import settings_note
 from idunno.client.deploy.dropped import dropped_counts, dropped_flags, dropped_warning
+from idunno.client.deploy.env_files import check_hides_env_files
 from idunno.features.replicas.client import choice_for
 from idunno.features.secrets.api import SealedEnv
 from idunno.features.secrets.client.deploying import Provisions
@@ -91,6 +92,37 @@ def test_settings_hide_warnings_and_change_no_file(tmp_path):
     assert plain.unused_env_file
     [warning] = unsupplied(found.warnings, config)
     assert "OTHER" in warning
+
+
+def test_a_cluster_file_is_not_advised_a_command_that_it_would_undo():
+    warning = dropped_warning("m", dropped_flags(spec(env={"A": "1"}), spec(), "FILE"), is_declared=True)
+    assert "cluster file" in warning
+    assert "idunno config" not in warning
+
+
+def app_with(folder, files, **options):
+    for name, text in {"app.py": "import flask\napp = flask.Flask(__name__)\n", **files}.items():
+        (folder / name).write_text(text)
+    return find_project(folder, "", Choices(), ProjectOptions(**options))
+
+
+def test_a_file_that_a_secret_may_name_is_sent_only_if_it_already_serves(tmp_path):
+    files = {".env": "TABLE=a.csv\nDB=sqlite:///dev.db", ".idunnoignore": "b.csv"}
+    files |= dict.fromkeys(["a.csv", "b.csv", "dev.db", "secrets.json"], "1")
+    kept = frozenset({"a.csv", "b.csv", "secrets.json", "gone.csv"})
+    found = app_with(tmp_path, files, config=ModelConfig(secrets=("DB", "TABLE")), kept_files=kept)
+    assert {file.name for file in found.files} & files.keys() == {"a.csv"}
+    [warning] = found.warnings
+    assert "`!dev.db`" in warning
+
+
+@pytest.mark.parametrize("name", ["env.prod", "variables", "settings.txt"])
+def test_the_env_file_of_a_name_is_not_published_under_any_name(tmp_path, name):
+    config = ModelConfig(secrets=("KEY", "OTHER"))
+    harmless = {"README.md": "Set it:\nKEY=yours", "env.example": "KEY=yours", "a.py": "KEY=None", "blank": "KEY="}
+    check_hides_env_files(app_with(tmp_path, harmless), None, config)
+    with pytest.raises(InvalidArgument, match=f"every user could read {name}"):
+        check_hides_env_files(app_with(tmp_path, {name: "# ours\nKEY=hidden"}), None, config)
 
 
 def test_a_config_table_is_read_as_the_cluster_stores_it_and_written_back():

@@ -27,6 +27,12 @@ async def serving_version(client: Base, model: str) -> StoredModel | None:
         return None
 
 
+async def kept_files(client: Base, model: str, config: ModelConfig) -> frozenset[str]:
+    """The files that a secret of the name may name. No client can read its value."""
+    serving = await serving_version(client, model) if config.secrets else None
+    return frozenset() if serving is None else frozenset(file.path for file in serving.files)
+
+
 async def stored_spec(client: Base, stored: StoredModel, config: ModelConfig) -> RunSpec:
     """How a stored version runs with these settings of its name."""
     needs = StatedNeeds(stored.needs.labels, stored.needs.device)
