@@ -175,7 +175,7 @@ def wheel(tmp_path_factory):
     built = build_wheel(TOP, tmp_path_factory.mktemp("wheel"))
     for version in ("3.11", "3.12"):
         download = ["download", "--only-binary=:all:", "--python-version", version, "--dest", WHEELS]
-        run(sys.executable, "-m", "pip", *download, f"{built}[fs]", timeout_s=RUN_S)
+        run(sys.executable, "-m", "pip", *download, "-c", TOP / "constraints.txt", f"{built}[fs]", timeout_s=RUN_S)
     return built
 
 
@@ -190,6 +190,7 @@ class TestOneCluster:
     def site(tmp_path_factory, wheel):
         with ExitStack() as stack:
             site = Site(stack, tmp_path_factory.mktemp("site"), wheel)
+            site.variables["idunno_pip_args"] = []  # so pip needs the node's variables, and gets the pins
             assert changed(site.play("--check")) == set("abc")
             site.interrupt("Write the unit")
             site.play("-vvv", order="cba")
@@ -199,7 +200,11 @@ class TestOneCluster:
     def test_an_interrupted_install_ends_in_one_cluster_and_then_changes_nothing(self, site):
         assert site.members("zone") == {name: f"rack {name}" for name in site.hosts}
         for host in site.hosts.values():
-            assert not TOKEN.search(host.sudo("journalctl", "--all", "--output=json"))
+            journal = host.sudo("journalctl", "--all", "--output=json")
+            assert not TOKEN.search(journal)
+            assert "hush" not in journal
+            assert "--constraint" in journal
+            assert "environment.json" not in host.sudo("ls", "/opt/idunno/tool/")
             pid = host.sudo("systemctl", "show", "--value", "--property=MainPID", "idunno")
             assert f"SECRET={SECRET}" in host.sudo("cat", f"/proc/{pid}/environ").split("\0")
         with site.restarting(""):
