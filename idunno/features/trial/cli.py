@@ -99,10 +99,11 @@ async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]], sh
         with suppress(NotFound):  # its files are still being sent
             log = await cluster.model_logs(NAME, after=cursor)
             cursor = log.cursor
-            for text in ["(some lines are left out)"] * log.truncated + [
-                line.text for line in log.lines if line.process
-            ]:
-                show(text)
+            if log.truncated:
+                show("(some lines are left out)")
+            for line in log.lines:
+                if line.process:  # the command reports a failed request itself
+                    show(line.text)
         if is_last:
             return task.result()
 

@@ -344,6 +344,10 @@ class ClientRequest(InferenceRequest):
     def target(self) -> Target:
         return NO_TARGET
 
+    def path_pattern(self) -> str:
+        """A web app's path without the parts that vary, such as /users/*."""
+        return ""
+
     def status_of(self, error: IdunnoError) -> int:
         """The status that the client gets."""
         return error.http_status
@@ -514,6 +518,7 @@ class ClientRequest(InferenceRequest):
             version=version or serving,
             method=method,
             path=path[:UNMASKED_BYTES_MAX].decode(errors="replace"),
+            pattern=self.path_pattern(),
             status=status,
             seconds=service.clock() - self.started,
             error=error,

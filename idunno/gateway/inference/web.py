@@ -52,6 +52,9 @@ class WebClientRequest(ClientRequest):
     def target(self) -> Target:
         return self._web_head.method, self._web_head.path
 
+    def path_pattern(self) -> str:
+        return self._route(exists=False).pattern
+
     def status_of(self, error: IdunnoError) -> int:
         """Proxies and clients repeat a request after a 503."""
         may_have_run = isinstance(error, ModelFailed) or (error.may_have_happened and error.http_status in (500, 503))

@@ -13,6 +13,7 @@ import idunno
 from idunno.runner.interface.network_errors import network_hint
 
 BURST: Final = 10
+KINDS_MAX: Final = 20
 WINDOW_S: Final = 10.0
 _OWN_FRAMES: Final = (os.path.dirname(idunno.__file__) + os.sep, "<frozen importlib", importlib.__file__)
 
@@ -28,31 +29,31 @@ def print_traceback(error: BaseException) -> None:
 
 
 def _kind_of(error: BaseException) -> object:
-    """Its type and its frames."""
+    """Its type, the type of its cause, and its frames."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     frames = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
-    return type(error), *frames
+    return type(error), type(error.__cause__ or error.__context__), *frames
 
 
 class Tracebacks:
     """A printer of at most BURST tracebacks in WINDOW_S: one takes milliseconds, and a job may
-    have a million bad rows. Beyond that, it prints the first of BURST other kinds."""
+    have a million bad rows. Beyond that, it prints only new kinds, up to KINDS_MAX."""
 
     def __init__(self) -> None:
-        self._ends_s, self._count = 0.0, 0
+        self._ends_s, self._count, self._has_warned = 0.0, 0, False
         self._kinds: set[object] = set()  # those printed in this window
 
     def show(self, error: BaseException) -> None:
         if (now_s := time.monotonic()) > self._ends_s:
-            self._ends_s, self._count = now_s + WINDOW_S, 0
+            self._ends_s, self._count, self._has_warned = now_s + WINDOW_S, 0, False
             self._kinds.clear()
         kind = _kind_of(error)
-        is_new = kind not in self._kinds and len(self._kinds) < 2 * BURST
+        is_new = kind not in self._kinds and len(self._kinds) < KINDS_MAX
         if self._count < BURST or is_new:
-            self._count += self._count < BURST
+            self._count += 1
             self._kinds.add(kind)
             print_traceback(error)
-        elif self._count == BURST:
-            self._count += 1
+        elif not self._has_warned:
+            self._has_warned = True
             sys.stderr.write(f"idunno leaves out further tracebacks for {self._ends_s - now_s:.0f} s\n")

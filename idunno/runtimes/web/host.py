@@ -9,7 +9,6 @@ import time
 import traceback
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import suppress
 from contextvars import copy_context
 from importlib import import_module
 from pathlib import Path
@@ -20,6 +19,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import SHUTDOWN_S, WSGI_THREADS, WebRequest
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
+from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
 from idunno.runtimes.web.prefixes import PREFIX
 from idunno.runtimes.web.responses import collect
 
@@ -47,7 +47,7 @@ class Host:
         self._lifespan = Lifespan(self._asgi)
         self.is_closed, self._stopped = False, asyncio.Event()
         self._error, self._error_s = "", 0.0
-        _report_caught_errors(self._note_error)
+        report_caught_errors(self._on_caught_error)
 
     async def run(self, started: Future[Host]) -> None:
         """Returns after `close`. anyio keeps its threads as long as this task runs."""
@@ -90,7 +90,7 @@ class Host:
         try:
             await self._asgi(self._scope(request), receive, watched)
         except (Exception, SystemExit) as error:
-            self._note_error()
+            self._note_error(error)
             self._tracebacks.show(error)
             if last is not None and (last["type"] == "http.response.start" or last.get("more_body")):
                 raise ModelFailed(f"the app raised {type(error).__name__} in the middle of its response") from error
@@ -107,11 +107,15 @@ class Host:
     def error_since(self, time_s: float) -> str:
         return self._error if self._error_s >= time_s else ""
 
-    def _note_error(self, *sender: object, **details: object) -> None:
-        """Keep the exception that is being handled. The arguments are those of a signal."""
+    def _on_caught_error(self, sender: object, **details: object) -> None:
         if (error := sys.exception()) is not None:
-            self._error = "".join(traceback.format_exception_only(error))[:ERROR_CHARACTERS_MAX]
-            self._error_s = time.monotonic()
+            self._note_error(error)
+            if not prints_errors(sender):
+                self._tracebacks.show(error)
+
+    def _note_error(self, error: BaseException) -> None:
+        self._error = "".join(traceback.format_exception_only(error))[:ERROR_CHARACTERS_MAX]
+        self._error_s = time.monotonic()
 
     def _scope(self, request: WebRequest) -> dict[str, Any]:
         path = unquote(request.path)
@@ -172,14 +176,6 @@ class Lifespan:
 def is_asgi(app: Any) -> bool:
     is_async = inspect.iscoroutinefunction(app) or inspect.iscoroutinefunction(type(app).__call__)
     return is_async or "receive" in inspect.signature(app).parameters
-
-
-def _report_caught_errors(receiver: Callable[..., None]) -> None:
-    """Flask and Django turn an exception into a response themselves, and only send a signal."""
-    for name in ("flask.signals", "django.core.signals"):
-        if name in sys.modules:
-            with suppress(RuntimeError):  # an old Flask without blinker
-                sys.modules[name].got_request_exception.connect(receiver)
 
 
 def _limit_threads(threads: int) -> None:

@@ -7,6 +7,7 @@ Rule 2: tracebacks, idunno's notes and failed requests each have their own room.
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import zip_longest
@@ -23,6 +24,7 @@ KEPT_BYTES: Final[Mapping[Category, int]] = {"traceback": 1024 * 1024, "note": 2
 """For each model: about 50 tracebacks through a web framework, and 800 requests."""
 TRIMMED_SHARE: Final = 0.75
 """What is left of a full room. Choosing takes too long to do it for each new error."""
+_WORD_WITH_DIGIT: Final = re.compile(rb"(?<![\w-])[A-Za-z_-]*\d[\w-]*")
 
 
 class Error(NamedTuple):
@@ -41,6 +43,11 @@ class Error(NamedTuple):
 
 def kind_of(coarse: bytes, finer: bytes, finest: bytes) -> Kind:
     return crc32(coarse), crc32(finer), crc32(finest)
+
+
+def without_ids(text: bytes) -> bytes:
+    """The text without numbers, UUIDs and the like, in which repetitions of an error differ."""
+    return _WORD_WITH_DIGIT.sub(b"", text)
 
 
 def most_varied(errors: Iterable[Error], rooms: Mapping[Category, int]) -> list[Error]:

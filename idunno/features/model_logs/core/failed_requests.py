@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.features.model_logs.core.errors import Kind, kind_of
+from idunno.features.model_logs.core.errors import Kind, kind_of, without_ids
 
 REPORT_S: Final = 0.1
 ROUTE_LINES_MAX: Final = 64
@@ -20,10 +20,13 @@ UNMASKED_BYTES_MAX: Final = 2_000
 
 
 class FailedRequest(msgspec.Struct):
+    """A request that got an error, or whose client left."""
+
     model: str
     version: int
     method: str  # "": it did not come over HTTP
     path: str  # without the query
+    pattern: str  # of a web app's path, such as /users/*
     status: int
     seconds: float
     error: str
@@ -32,16 +35,18 @@ class FailedRequest(msgspec.Struct):
 
     @property
     def route(self) -> str:
-        """The method and the path's first segment. Later segments often hold ids."""
-        return f"{self.method} {self.path[1:].partition('/')[0]}"
+        return f"{self.method} {self.pattern}"
+
+    def masked(self, mask: Callable[[str], str]) -> FailedRequest:
+        """The request as a log may have it. A webhook's path may hold a secret."""
+        return msgspec.structs.replace(self, path=mask(self.path)[:PATH_CHARACTERS_MAX])
 
     def kind(self) -> Kind:
-        return kind_of(b"%d" % self.status, self.route.encode(), self.path.encode().translate(None, b"0123456789"))
+        return kind_of(b"%d" % self.status, self.route.encode(), without_ids(self.path.encode()))
 
-    def text(self, mask: Callable[[str], str]) -> str:
-        """Its line. A webhook's path may hold a secret."""
-        path = mask(self.path)[:PATH_CHARACTERS_MAX]
-        what = f"{self.method} {path}" if self.method else "predict"
+    def text(self) -> str:
+        """Its line."""
+        what = f"{self.method} {self.path}" if self.method else "predict"
         text = f"failed request: {what} {self.status} in {1000 * self.seconds:.0f} ms"
         if self.request:
             text += f", id {self.request}"

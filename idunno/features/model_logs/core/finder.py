@@ -12,14 +12,15 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 from zlib import crc32
 
-from idunno.features.model_logs.core.errors import Category, Error, kind_of
-from idunno.features.model_logs.core.lines import Line, size_of
+from idunno.features.model_logs.core.errors import Category, Error, kind_of, without_ids
+from idunno.features.model_logs.core.lines import OVERHEAD_BYTES, Line, size_of
 
 ERROR_BYTES_MAX: Final = 180 * 1024
 """Some 650 lines. A longer error loses its middle."""
 FIRST_LINES: Final = 20
 """Those before that middle."""
-MESSAGE_LINES: Final = 40
+MESSAGE_BYTES: Final = 10 * 1024
+"""Some 40 lines. They may be prints (rule 2), which must not fill the room of errors."""
 STRAY_LINES_MAX: Final = 200
 """An error has ended after this many lines without a frame."""
 SANDBOX_HINT: Final = "idunno: the sandbox refuses child processes, and connections without `--network PORT`"
@@ -36,7 +37,6 @@ _IN_GROUP: Final = re.compile(rb" {2,}(?:\|(?: |$)|\+-)")
 _EXCEPTION: Final = re.compile(rb"[ |]*([\w.<>]*(?:Error|Exception|Group|Exit|Interrupt))(?::|$)")
 _OTHER_EXCEPTION: Final = re.compile(rb"((?:[\w<>]+\.)+\w+|[A-Z]+[a-z]\w*)(?::|$)")
 """A print may look the same."""
-_NUMBERS: Final = re.compile(rb"\d+")
 
 
 def with_hints(texts: Iterable[str]) -> Iterator[str]:
@@ -95,7 +95,7 @@ class _OpenError:
         self._skipped: list[Line] = []  # since the last line that it took
         self._strays = 0
         self._is_in_stack = self._lacks_exception = category == "traceback"
-        self._message_lines = MESSAGE_LINES if category == "traceback" else 0  # that it still takes
+        self._message_bytes = MESSAGE_BYTES if category == "traceback" else 0  # that it still takes
         # A traceback that is logged as JSON has all its frames in this line.
         self._frames = crc32(b"".join(_FRAME.findall(text)))
         self._name = b" ".join(text.split()[:2]) if category == "note" else b""
@@ -107,11 +107,11 @@ class _OpenError:
 
     def error(self) -> Error:
         place = b"%b %d" % (self._name, self._frames)
-        kind = kind_of(place, _NUMBERS.sub(b"", self._message), self._message)
+        kind = kind_of(place, without_ids(self._message), self._message)
         return Error(self.at_us, self._category, kind, list(self._lines))
 
     def end_message(self) -> None:
-        self._message_lines = 0
+        self._message_bytes = 0
 
     def take(self, line: Line, text: bytes) -> bool:
         """Add the line, if it belongs to this error."""
@@ -148,7 +148,7 @@ class _OpenError:
         if found is None:
             return False
         self._name, self._message = found[1], text
-        self._is_in_stack, self._message_lines = False, MESSAGE_LINES
+        self._is_in_stack, self._message_bytes = False, MESSAGE_BYTES
         return True
 
     def _read_detail(self, text: bytes) -> bool:
@@ -156,8 +156,8 @@ class _OpenError:
         is_code = self._is_in_stack and text.startswith((b"  ", "│".encode(), "╰".encode()))
         if is_code or _IN_GROUP.match(text) or (self.is_chained and not text):
             return True
-        self._message_lines -= 1
-        return self._message_lines >= 0
+        self._message_bytes -= len(text) + OVERHEAD_BYTES
+        return self._message_bytes >= 0
 
     def _extend(self, lines: list[Line]) -> None:
         self._lines += lines

@@ -55,7 +55,7 @@ class _File:
 
 
 class LogFiles:
-    """One task changes the files, while any may read them. Each coroutine raises DiskFailed."""
+    """All models' files. One task changes them, and any may read. Methods raise DiskFailed."""
 
     def __init__(self, disk: Disk, offload: Offload) -> None:
         self._disk, self._offload = disk, offload
@@ -147,7 +147,8 @@ class LogFiles:
         self._files[new.model] = [*others, new]
 
     async def _segment_for(self, model: str, first_us: int, version: int, size: int) -> _File:
-        for last in self._segments(model)[-1:]:
+        if segments := self._segments(model):
+            last = segments[-1]
             if last.may_grow and last.version >= version and last.size + size <= SEGMENT_BYTES:
                 return last
         await self._disk.make_directory(FOLDER)

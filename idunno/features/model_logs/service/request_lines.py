@@ -56,13 +56,13 @@ class RequestLines:
             async with asyncio.timeout(SECRETS_S):
                 secrets = await self._secrets_of(model, version)
         except (IdunnoError, TimeoutError):  # any part of a path may be one
-            texts = [one.text(lambda _: MASK) for one in requests]
+            masked = [one.masked(lambda _: MASK) for one in requests]
         else:
-            texts = await self._offload(partial(_masked_texts, requests, secrets))
-        for request, text in zip(requests, texts, strict=True):
-            self._store.add_request(model, version, text, request.kind())
+            masked = await self._offload(partial(_masked, requests, secrets))
+        for request in masked:
+            self._store.add_request(model, version, request.text(), request.kind())
 
 
-def _masked_texts(requests: list[FailedRequest], secrets: Mapping[str, str]) -> list[str]:
+def _masked(requests: list[FailedRequest], secrets: Mapping[str, str]) -> list[FailedRequest]:
     mask = Mask(secrets.values())
-    return [one.text(mask.text) for one in requests]
+    return [one.masked(mask.text) for one in requests]

@@ -56,7 +56,7 @@ class _Backlog:
 
 
 class LogStore:
-    """`policy_of` returns None for a model that is not deployed."""
+    """The logs of all models on a node. `policy_of` returns None for one that is not deployed."""
 
     def __init__(
         self, disk: Disk, offload: Offload, wall_ms: Callable[[], int], policy_of: Callable[[str], Policy | None]
@@ -193,7 +193,10 @@ class LogStore:
 
     async def _remove_unwanted(self, model: str) -> None:
         policy = self._policy_of(model)
-        await self._files.remove(model, before_version=policy.first_version if policy and policy.is_kept else None)
+        if policy is not None and policy.is_kept:
+            await self._files.remove(model, before_version=policy.first_version)
+        else:
+            await self._files.remove(model)
 
     async def _write(self, model: str, now_s: float) -> None:
         policy, backlog = self._policy_of(model), self._backlogs.get(model)

@@ -2,6 +2,7 @@
 
 import json
 import traceback
+from hashlib import sha256
 
 import msgspec
 import pytest
@@ -10,6 +11,7 @@ from idunno.features.model_logs.core import buffers, errors, responses
 from idunno.features.model_logs.core.failed_requests import FailedRequest, FailureReports
 from idunno.features.model_logs.core.finder import ErrorFinder, with_hints
 from idunno.features.model_logs.core.lines import Source, size_of
+from idunno.ipc.masking import Mask
 from idunno.runner.interface.tracebacks import BURST, Tracebacks
 from idunno.wire.calls import HEADER_BYTES_MAX
 
@@ -45,6 +47,10 @@ def raised(error, cause=None):
 
 def text_of(error):
     return "".join(traceback.format_exception(raised(error)))
+
+
+def failed(path, pattern):
+    return FailedRequest("m", 1, "GET", path, pattern, 500, 0.0, "", "")
 
 
 GROUP = raised(ExceptionGroup("two", [raised(KeyError(1)), raised(ExceptionGroup("one", [raised(OSError("a\nb"))]))]))
@@ -120,17 +126,37 @@ def test_other_models_displace_nothing_of_a_quiet_one(monkeypatch):
 def test_a_flood_of_failed_requests_is_counted_and_hides_no_other_route():
     reports, sent = FailureReports(lambda seconds, call: None), []
     reports.send = sent.extend
-    for path in [*(f"/users/{at}" for at in range(1_000)), "/rare"]:
-        reports.add(FailedRequest("m", 1, "GET", path, 500, 0.0, "", ""))
+    for at in range(1_000):
+        reports.add(failed(f"/api/users/{at}", "/api/users/*"))
+    reports.add(failed("/api/rare", "/api/rare"))
     reports.flush()
     assert len(sent) < 100
     assert sum(1 + one.others for one in sent) == 1_001
-    assert "GET /rare 500" in sent[-1].text(str)
+    assert "GET /api/rare 500" in sent[-1].text()
+
+
+def test_requests_that_differ_only_in_an_id_or_a_secret_are_of_one_kind():
+    mask = Mask(["first-secret", "other-secret"]).text
+    paths = ["/abcdefab-cafe-4765-a6c3-9e790e8e02b1/first-secret", "/17/other-secret", "/rare/first-secret"]
+    first, second, rare = (failed(path, "/*/*").masked(mask).kind() for path in paths)
+    assert first == second != rare
+
+
+def test_long_prints_right_after_tracebacks_displace_none():
+    process = Process().prints(*(text_of(KeyError(at)) + FLOOD[:60_000] for at in range(40)))
+    assert len(process.errors()) == 40
+
+
+def test_a_flood_with_ids_displaces_no_other_message_from_the_same_place():
+    ids = (sha256(b"%d" % at).hexdigest() for at in range(400))
+    flood = (text_of(ValueError(f"no order {one} {'x' * 3_000}")) for one in ids)
+    assert "disk full" in Process().prints(text_of(ValueError("disk full")), *flood).errors()[0]
 
 
 def test_a_process_prints_a_new_kind_of_traceback_during_a_flood(capsys):
     printer = Tracebacks()
     for error in [*(KeyError("often") for _ in range(50)), OSError("rare"), KeyError("often")]:
         printer.show(raised(error))
+    printer.show(raised(KeyError("wrapped"), OSError("its cause")))
     printed = capsys.readouterr().err
-    assert [printed.count(word) for word in ("often", "rare", "leaves out")] == [BURST, 1, 1]
+    assert [printed.count(word) for word in ("often", "rare", "its cause", "leaves out")] == [BURST, 1, 1, 1]
