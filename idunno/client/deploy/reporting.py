@@ -17,7 +17,7 @@ from idunno.client.serving.model_files import new_owner_in_words
 from idunno.client.serving.signatures import deploy_notices, stored_signature, vectors_notice
 from idunno.features.machines import client as machines
 from idunno.features.refusals.client import warn_of_refusals
-from idunno.features.replay.core import fails_all, in_words
+from idunno.features.replay.core import fails_all, in_words, needs_warning
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.launch import START_SINCE, Start
@@ -65,7 +65,7 @@ def _report_replay(info: ModelInfo, predecessor: int, rollout: Rollout, listener
         if predecessor:
             listener.warn(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         return
-    if info.replay.passed:
+    if not needs_warning(info.replay):
         listener.inform(f"version {info.version} {in_words(info.replay)}")
         return
     back = f"`idunno rollback {info.model}` goes back to version {info.replay.against}"

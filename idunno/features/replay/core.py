@@ -56,6 +56,11 @@ def _described(signature: Signature) -> str:
     return ", ".join(f"{spec}{f' ({listed(spec.columns)})' if spec.columns else ''}" for spec in signature.inputs)
 
 
+def needs_warning(replay: Replay) -> bool:
+    """An app with nothing to call needs none, although a strict deploy refuses it."""
+    return bool(replay.failed or replay.inputs or replay.incomplete)
+
+
 def in_words(replay: Replay) -> str:
     """The result, to follow "version 2"."""
     rows = f"{replay.rows} recent row{'s' * (replay.rows != 1)}"
@@ -66,7 +71,8 @@ def in_words(replay: Replay) -> str:
     elif replay.called:
         parts = [f"passes {replay.called}, but was not tried on real rows"]
     else:
-        parts = [f"was not tried on real rows: {replay.incomplete or f'version {replay.against} has no recent ones'}"]
+        why = replay.incomplete or replay.uncalled or f"version {replay.against} has no recent ones"
+        parts = [f"was not tried on real rows: {why}"]
     for count, what in ((replay.labels_differ, "label"), (replay.outputs_differ, "output")):
         if count:
             parts.append(f"1 {what} differs" if count == 1 else f"{count} {what}s differ")

@@ -205,17 +205,18 @@ class Replayer:
         self._records = [record for record in records if record.rows]
         self._health = health
         self._lacks_app_rows = old is not None and old.kind == WEB and not self._records and not (silent and old.route)
-        self.has_rows, why = bool(self._records), ""
+        self.has_rows = bool(self._records)
+        why = uncalled = ""
         if silent:
             why = f"{', '.join(silent)} did not send the rows of version {against}"
         elif records and self._lacks_app_rows:
             how = f"name a path to call with `idunno config {version.model} --health PATH`"
-            why = f"the requests of version {against} cannot be replayed; {how}"
+            uncalled = f"the requests of version {against} cannot be replayed; {how}"
         elif records:
             why = f"those of version {against} are too large or too irregular to record"
         elif old is not None and old.streams:
             why = "streams are not recorded"
-        self._result = api.Replay(against, incomplete="" if self.has_rows else _shortened(why))
+        self._result = api.Replay(against, incomplete="" if self.has_rows else _shortened(why), uncalled=_shortened(uncalled))
 
     async def run(self, runner: Runner, new: Signature | None) -> None:
         if ports_of(self._version) and (new is None or not new.route):
@@ -265,7 +266,7 @@ class Replayer:
             inputs=_shortened(input_changes(self._old, new)) if self._old and new else "",
         )
         if self._lacks_app_rows and (called := self._called_instead(new)):
-            result = replace(result, incomplete="", called=_shortened(called))
+            result = replace(result, incomplete="", uncalled="", called=_shortened(called))
         if self._errors[SANDBOX] and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
         if self._version.strict and not result.passed:

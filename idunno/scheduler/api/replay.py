@@ -19,11 +19,12 @@ class Replay(msgspec.Struct, AsDataclass, frozen=True):
     inputs: str = ""  # how the signature's inputs have changed
     incomplete: str = ""  # why rows that exist, or may exist, were not replayed
     called: str = ""  # of a web app without rows: what it has passed instead, such as its health path
+    uncalled: str = ""  # of a web app with requests, but nothing to call: what to do about it
 
     @property
     def passed(self) -> bool:
         """Whether a strict deploy accepts it."""
-        return not (self.failed or self.inputs or self.incomplete)
+        return not (self.failed or self.inputs or self.incomplete or self.uncalled)
 
 
 def encode(replay: Replay) -> bytes:

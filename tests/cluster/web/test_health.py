@@ -88,6 +88,9 @@ def test_only_sick_processes_are_replaced_and_a_health_path_gates_deploys(cluste
         assert not any(are_replaced() for _ in range(3))
         with pytest.raises(idunno.ModelFailed, match="idunno config gated --health PATH"):
             client.deploy("gated", app, web="main:app", strict=True)
+        said = []
+        assert client.deploy("gated", app, web="main:app", on_warning=said.append).replay.uncalled
+        assert not any("warning:" in line for line in said)
         client.set_config("gated", health="/health")
         with pytest.raises(idunno.ModelFailed, match="/health responds 404"):
             client.deploy("gated", app, web="main:app", env={"STATUS": "404 Not Found"})

@@ -16,6 +16,8 @@ OPEN_S: Final = 5
 """Longer than an election."""
 RESTART_S: Final = 180
 """Enough to reboot a machine."""
+SETTINGS_S: Final = 90
+"""Enough to correct a setting, whose command has already told its user that it does not load."""
 CLOSE_S: Final = 15
 """With shorter gaps, it is still one problem. Each closing doubles this for the next."""
 CLOSE_MAX_S: Final = 960
@@ -54,6 +56,8 @@ class Situation:
         """How long the problem must be listed before it opens."""
         if problem.kind in ("node-failed", "node-stopped"):
             return OPEN_S if problem.node in self._crashed else RESTART_S
+        if problem.kind == "model-settings":
+            return SETTINGS_S
         return RESTART_S if problem.kind in CAUSED_BY_RESTARTS and self._restarting else OPEN_S
 
 

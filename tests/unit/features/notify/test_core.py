@@ -39,6 +39,12 @@ def test_short_problems_are_reported_only_if_they_keep_returning():
     assert states(*[(3, seen(DEAD)), (10, seen())] * 5) == ["open"]
 
 
+def test_a_setting_that_is_corrected_soon_sends_nothing():
+    typo = seen(replace(DEAD, kind="model-settings", level="soon"))
+    assert states((60, typo), (60, seen())) == []
+    assert states((100, typo), (60, seen())) == ["open", "closed"]
+
+
 def test_flapping_is_damped_and_forgotten():
     flapping = [(10, seen(DEAD)), (50, seen())] * 30
     assert states(*flapping) == ["open", "closed", "open", "closed", "open"]
