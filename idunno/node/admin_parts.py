@@ -41,7 +41,7 @@ class AdminParts(Parts):
         report = OwnReport(
             name,
             platform,
-            self.driver,
+            self.context,
             self.proofs,
             self.healer,
             None if self.serving is None else self.serving.gateway,

@@ -216,7 +216,9 @@ class Replayer:
             why = f"those of version {against} are too large or too irregular to record"
         elif old is not None and old.streams:
             why = "streams are not recorded"
-        self._result = api.Replay(against, incomplete="" if self.has_rows else _shortened(why), uncalled=_shortened(uncalled))
+        self._result = api.Replay(
+            against, incomplete="" if self.has_rows else _shortened(why), uncalled=_shortened(uncalled)
+        )
 
     async def run(self, runner: Runner, new: Signature | None) -> None:
         if ports_of(self._version) and (new is None or not new.route):

@@ -117,10 +117,12 @@ class StatusService:
         return Problems(entries, view is not None and not view.recovering and self._health.is_complete)
 
     def may_serve(self, model: str) -> bool:
-        """False while no worker has set the model up, or a started node has models to load."""
+        """False while its recovery is in doubt, it has no worker, or a node has models to load."""
         record = self._node.machine.registry.find(model)
         if record is None or record.unloaded_by:
             return True
+        if self._health.is_doubted(model):
+            return False
         return any(worker.state == "ready" for worker in record.workers) and not any(self._health.awaited())
 
     def own_members(self) -> MembersResponse:

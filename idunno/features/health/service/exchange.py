@@ -81,6 +81,10 @@ class HealthExchange:
                 found[member.name] = report.uncalled
         return {node: models for node, models in found.items() if models}
 
+    def is_doubted(self, model: str) -> bool:
+        """Whether it has failed at a node that has not seen it work since. Ask the leader."""
+        return any(model in report.doubted for report in (self._own.current(), *self._reports.values()))
+
     async def _run(self, tasks: Tasks, drift: DriftTracker | None) -> None:
         while True:
             await self._own.refresh()

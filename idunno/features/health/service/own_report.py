@@ -1,17 +1,19 @@
 # What this node knows about its own gateway, models, certificate and limits.
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from idunno.base.text import some_of
-from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.api import Attention
 from idunno.features.health import core
+from idunno.features.health.service.doubts import Doubts
 from idunno.gateway.inference.core.health import FailingVersion
 from idunno.node.gateway.supervisor import GatewaySupervisor
+from idunno.node.system.context import NodeContext
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.health.healer import Healer
 from idunno.worker.proofs import Proofs
@@ -29,6 +31,7 @@ class Report(msgspec.Struct, frozen=True):
     problems: list[Attention] = []
     awaited: list[str] = []  # what it has yet to do before it is known to work
     uncalled: list[str] = []  # the models that it has passed without a call; at most PER_KIND_MAX
+    doubted: list[str] = []  # the models that have failed here, and have not been seen to work since
 
 
 class OwnReport:
@@ -38,13 +41,14 @@ class OwnReport:
         self,
         name: str,
         platform: Platform,
-        driver: RaftDriver,
+        node: NodeContext,
         proofs: Proofs,
         healer: Healer,
         gateway: GatewaySupervisor | None,
     ) -> None:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
-        self._driver, self._healer = driver, healer
+        self._driver, self._healer = node.driver, healer
+        self._doubts = None if gateway is None else Doubts(node, gateway.stats.counts)
         self._failing: list[FailingVersion] = []
         self.address_problems: Callable[[], list[Attention]] = list
         self._certificate: list[Attention] = []
@@ -63,6 +67,8 @@ class OwnReport:
                 self._missed_polls += 1
             else:
                 self._failing, self._missed_polls = failing, 0
+        if self._doubts is not None:
+            await self._doubts.update(self._failing, asyncio.get_running_loop().time())
 
     def current(self) -> Report:
         name, failures, awaited = self.name, self._proofs.failures(), []
@@ -91,4 +97,5 @@ class OwnReport:
         elif unproved:
             awaited.append(f"{name} has yet to load {some_of(sorted({model for model, _ in unproved}))}")
         uncalled = sorted({model for model, _ in self._proofs.uncalled()})
-        return Report(core.merged(problems), awaited, uncalled[: core.PER_KIND_MAX])
+        doubted = [] if self._doubts is None else sorted(self._doubts.models())
+        return Report(core.merged(problems), awaited, uncalled[: core.PER_KIND_MAX], doubted)

@@ -48,7 +48,7 @@ class Situation:
 
     def is_over(self, unlisted: Event) -> bool:
         """Whether a problem has ended, and is not merely unknown, as after a gateway's restart."""
-        if unlisted.kind == "model-failing" and not self.may_serve(unlisted.subject):
+        if unlisted.kind == "model-failing" and (self._restarting or not self.may_serve(unlisted.subject)):
             return False
         return self.is_complete and unlisted.node not in self.away
 

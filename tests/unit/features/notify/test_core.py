@@ -62,6 +62,11 @@ def test_a_failing_model_gets_no_all_clear_while_it_does_not_load():
     assert states((10, seen(DEAD)), (100, unloadable)) == ["open"]
 
 
+def test_a_failing_model_gets_no_all_clear_while_a_gateway_may_be_restarting():
+    assert states((10, seen(DEAD)), (100, seen(members=[STOPPED]))) == ["open"]
+    assert states((10, seen(DEAD)), (100, seen(members=[STOPPED], now_ms=600_000))) == ["open", "closed"]
+
+
 def test_a_problem_is_sent_again_only_when_it_becomes_urgent():
     soon = replace(DEAD, level="soon")
     phases = [(10, seen(one)) for one in (soon, replace(soon, title="other"), DEAD, soon, DEAD)]
