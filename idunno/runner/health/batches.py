@@ -21,7 +21,7 @@ RunBatch: TypeAlias = Callable[[BatchRequest, memoryview, float], tuple[BatchRes
 
 
 def fingerprint(message: BatchRequest, data: Bytes) -> Fingerprint:
-    return Fingerprint(hash((message.options, zlib.crc32(data))))
+    return hash((message.options, zlib.crc32(data)))
 
 
 class BatchWatch:
@@ -41,8 +41,7 @@ class BatchWatch:
             if len(data) <= SAMPLE_BYTES_MAX and not self._streaks.has_network:  # else a row may have effects
                 self._sample = message, bytes(data)
 
-    def saw_call(self, content: int, ending: Ending) -> None:
-        request = Fingerprint(content)
+    def saw_call(self, request: Fingerprint, ending: Ending) -> None:
         now_s, failure = time.monotonic(), ending.failure
         if failure is None:
             if self._streaks.succeeded(CALLS, now_s):

@@ -3,8 +3,7 @@
 Rule 1: a streak is the failures of one route since its last success.
 Rule 2: a failure is proof if the process has answered the same request before, or if its error
         says that a resource of the process is lost.
-Rule 3: an app with a network may catch such an error. Then it is proof that many different requests
-        fail which have the form of answered ones.
+Rule 3: a request that conflicts with stored data proves nothing, even if it was answered before.
 """
 
 from __future__ import annotations
@@ -14,13 +13,12 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, TypeAlias
 
 from idunno.ipc.activity import Symptom
 from idunno.models.hosted.routes import ROWS, Route
 
 FAILURES_MIN: Final = 3
-DIFFERENT_MIN: Final = 8
 ROUTES_MAX: Final = 128
 REMEMBERED_MAX: Final = 32
 """Answered requests of one route. After the first ones, one is added each REMEMBER_S."""
@@ -39,13 +37,11 @@ _CANNOT_CONNECT: Final = re.compile(
     r"(?i)refused|resol[vu]|(?:not|n't|failed to) (?:connect|establish)|connection failed"
 )
 """The code makes new connections by itself, and a new process would do no better."""
+_CONFLICT: Final = re.compile(r"[\w.]*(?:IntegrityError|Violation|DuplicateKeyError|DoesNotExist|NoResultFound)\b")
+"""As when a caller inserts or deletes the same record twice."""
 
-
-class Fingerprint(NamedTuple):
-    """Hashes of a request."""
-
-    content: int
-    form: int | None = None  # without its values; None: not known
+Fingerprint: TypeAlias = int
+"""The hash of a request."""
 
 
 @dataclass(slots=True)
@@ -59,7 +55,6 @@ class _Streak:
     began_s: float
     probe_s: float  # when the next one is due
     failures: int = 0
-    well_formed: set[int] = field(default_factory=set)  # at most DIFFERENT_MIN contents
     symptom: Symptom | None = None
 
 
@@ -102,10 +97,12 @@ class Streaks:
 
     def failed(self, route: Route, request: Fingerprint, error: str, now_s: float) -> None:
         """Count a failure. `error`: the exception with its type; "" if the code has caught it."""
+        if _CONFLICT.match(error):
+            return
         with self._lock:
             streak = self._streak_of(route, now_s)
             streak.failures += 1
-            is_proved = self._is_proof(route, streak, request, error)
+            is_proved = self._is_proof(route, request, error)
             is_suspect = route not in self._answered and not (streak.symptom and streak.symptom.is_proved)
             if streak.failures >= FAILURES_MIN and (is_proved or is_suspect):
                 streak.symptom = Symptom(max(0.0, now_s - streak.began_s), route=str(route), is_proved=is_proved)
@@ -126,18 +123,11 @@ class Streaks:
             self._streaks[route] = _Streak(now_s, now_s + PROBE_S)
         return self._streaks[route]
 
-    def _is_proof(self, route: Route, streak: _Streak, request: Fingerprint, error: str) -> bool:
+    def _is_proof(self, route: Route, request: Fingerprint, error: str) -> bool:
         answered = self._answered.get(route)
         if answered is None:  # a connection from its start may have closed before its first request
             return self.has_network and is_lost_resource(error)
-        if request in answered.requests or is_lost_resource(error):
-            return True
-        is_well_formed = request.form is not None and any(request.form == one.form for one in answered.requests)
-        if error or not self.has_network or not is_well_formed:
-            return False
-        if len(streak.well_formed) < DIFFERENT_MIN:
-            streak.well_formed.add(request.content)
-        return len(streak.well_formed) == DIFFERENT_MIN
+        return request in answered.requests or is_lost_resource(error)
 
     def _report_worst(self) -> None:
         symptoms = [streak.symptom for streak in self._streaks.values() if streak.symptom is not None]

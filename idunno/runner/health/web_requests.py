@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Hashable
 from typing import Final
-
-import msgspec
 
 from idunno.models.hosted.routes import ROWS, RouteNames
 from idunno.models.hosted.web import ROW_BYTES_MAX, WebRequest, is_declared
@@ -15,10 +12,7 @@ from idunno.models.signature import Signature, call_timeout_s
 from idunno.runner.health.streaks import PROBE_S, Fingerprint, Streaks
 from idunno.runner.interface.web import WebApp
 
-FORM_BYTES_MAX: Final = 64 * 1024
-FORM_DEPTH_MAX: Final = 4
 _VARYING_HEADERS: Final = (
-    b"content-length",
     b"trace",
     b"x-request-id",
     b"x-forwarded-",
@@ -26,7 +20,7 @@ _VARYING_HEADERS: Final = (
     b"x-amzn-",
     b"cf-",
 )
-"""The starts of the headers that differ between equal requests, or with the size of a body."""
+"""The starts of the headers that differ between equal requests."""
 
 
 class WebWatch:
@@ -69,22 +63,4 @@ class WebWatch:
 
 def _fingerprint(request: WebRequest, body: bytes) -> Fingerprint:
     headers = tuple(header for header in request.headers if not header[0].startswith(_VARYING_HEADERS))
-    content = hash((request.path, request.query, headers, body[:ROW_BYTES_MAX], len(body)))
-    if len(body) > FORM_BYTES_MAX:
-        return Fingerprint(content)
-    try:
-        value = msgspec.json.decode(body) if body else None
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # a form or a file
-        return Fingerprint(content)
-    parameters = frozenset(pair.partition(b"=")[0] for pair in request.query.split(b"&"))
-    header_names = frozenset(name for name, _ in headers)
-    return Fingerprint(content, hash((parameters, header_names, _form_of(value, FORM_DEPTH_MAX))))
-
-
-def _form_of(value: object, depth: int) -> Hashable:
-    """The fields, lengths and types of a JSON value."""
-    if isinstance(value, dict) and depth:
-        return frozenset((name, _form_of(one, depth - 1)) for name, one in value.items())
-    if isinstance(value, list) and value and depth:
-        return len(value), _form_of(value[0], depth - 1)
-    return type(value).__name__
+    return hash((request.path, request.query, headers, body[:ROW_BYTES_MAX], len(body)))
