@@ -61,6 +61,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     name_secrets: dict[str, str] = {}
     variables: dict[str, str] = {}
     health: str = ""  # the path that a web app must pass, now and periodically
+    hosts: tuple[str, ...] = ()  # for idunno's own requests to a web app that rejects localhost
 
     @property
     def secret_values(self) -> list[str]:

@@ -52,6 +52,7 @@ def load_model(
     to_gpu: Callable[..., Any] | None = None,
     has_effects: bool = False,
     on_parts: OnParts | None = None,
+    hosts: tuple[str, ...] = (),
 ) -> BatchedModel:
     """`signature`: the stored one; None builds it. `on_parts`: only in a model's own process, where
     the libraries' classes may be patched. The other arguments are those of Setup.
@@ -63,7 +64,7 @@ def load_model(
     entry, api = entry_of(path, model_kind)
     settings, source = settings_of(path) if model_kind.select is not None else ({}, "")
     setup = Setup(
-        path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu, has_effects
+        path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu, has_effects, hosts
     )
     if signature is not None or not model_kind.runs_code:
         return BatchedModel(*_load(model_kind, setup, on_parts))

@@ -258,6 +258,7 @@ class ModelRunner:
             request.signature,
             prove=request.prove,
             has_effects=request.has_effects,
+            hosts=request.hosts,
             watchdog=Watchdog(model_toml.timeouts(Path(request.folder))).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
             on_parts=self.on_parts,
@@ -271,22 +272,14 @@ class ModelRunner:
         self._tasks.sources.close()
         self._model, self._tasks = model, self._new_tasks()
         self._loaded, self.streaks.has_network, self.web = request, request.has_effects, model.inner.web
-        if request.health:
-            self._await_health(request.health, time.monotonic() - asked_s)
         if self.web is not None:
+            if request.health:
+                self.health_path = HealthPath(self.web, request.health, request.hosts)
+                self.health_path.await_ready(_ready_s(model.signature, time.monotonic() - asked_s))
             self.on_web_app(self.web)
         return Loaded(
             summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))), device
         )
-
-    def _await_health(self, path: str, loaded_in_s: float) -> None:
-        """Raises Unhealthy."""
-        if self.web is None:
-            sys.stderr.write(f"idunno does not call the health path {path}: this version is not a web app\n")
-            return
-        timeout_s = self.model().signature.load_timeout_s
-        self.health_path = HealthPath(self.web, path)
-        self.health_path.await_ready(timeout_s - loaded_in_s - 1 if timeout_s else READY_S)
 
     def _adopt(self, signature: Signature | None) -> None:
         """Serve all later requests and jobs with this signature, and so with its policy."""
@@ -299,6 +292,11 @@ def _has_own_defaults(request: Load) -> bool:
     if request.signature is not None:
         return request.signature.own_defaults
     return not Path(request.folder, objects.NAME).exists()
+
+
+def _ready_s(signature: Signature, loaded_in_s: float) -> float:
+    """How long an app may take to pass its health path. It gives up before its load times out."""
+    return signature.load_timeout_s - loaded_in_s - 1 if signature.load_timeout_s else READY_S
 
 
 def _where_it_recurs(error: IdunnoError, request: Load) -> str:

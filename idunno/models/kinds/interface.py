@@ -73,6 +73,8 @@ class Setup:
     model and options, and returns the session to use instead."""
     has_effects: bool = False
     """The model has a network, so it must not be called with synthetic inputs."""
+    hosts: tuple[str, ...] = ()
+    """The host names of a web app."""
 
     @property
     def signature(self) -> Signature | None:

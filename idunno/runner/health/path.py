@@ -3,6 +3,8 @@
 Rule 1: a check bypasses the channel, so it is no traffic. It waits in a thread of its own, so it
         also notices a blocked loop.
 Rule 2: its timeout runs only while the process has no other work. A busy process is not sick.
+Rule 3: an app may insist on its host name, on TLS or on a final slash. The load finds a request that
+        passes. No redirect is followed, since a login page would pass.
 """
 
 from __future__ import annotations
@@ -13,6 +15,8 @@ import time
 from collections.abc import Callable
 from concurrent.futures import wait
 from typing import Final
+
+from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
 from idunno.ipc.activity import Symptom, path_failure
@@ -27,7 +31,10 @@ READY_S: Final = 20.0
 REJECTED_S: Final = 3.0
 """The same for a status that waiting rarely changes, such as 404."""
 STEP_S: Final = 0.5
+BAD_REQUEST: Final = 400
 TOO_MANY_REQUESTS: Final = 429
+REDIRECTS: Final = range(300, 400)
+REJECTIONS: Final = (*REDIRECTS, 400, 401, 402, 403, 404, 405, 421)
 
 
 class Unhealthy(ModelFailed):
@@ -37,24 +44,21 @@ class Unhealthy(ModelFailed):
 class HealthPath:
     """The health path of the app in this process."""
 
-    def __init__(self, app: WebApp, path: str) -> None:
-        self._app, self._path, self._scheme = app, path, "http"
+    def __init__(self, app: WebApp, path: str, hosts: tuple[str, ...] = ()) -> None:
+        self._app, self._path, self._hosts = app, path, ("localhost", *hosts)
+        self._request = _request_for("localhost", path)
 
     def await_ready(self, ready_s: float) -> None:
         """Raises Unhealthy unless a check passes within this time."""
         began_s = time.monotonic()
         status = 0
         while True:
-            status = self._check(began_s + ready_s - time.monotonic(), lambda: False) or status
+            status = self._find_request(began_s + ready_s) or status
             if _passes(status):
                 return
             waited_s = time.monotonic() - began_s
-            if 300 <= status < 400:  # it may insist on TLS
-                self._scheme = "https"
-            if 300 <= status <= 405 and waited_s >= REJECTED_S:
-                raise Unhealthy(
-                    f"{path_failure(self._path, status)}: it must answer a plain GET for localhost with 2xx"
-                )
+            if status in REJECTIONS and waited_s >= REJECTED_S:
+                raise Unhealthy(f"{path_failure(self._path, status)}: {self._advice(status)}")
             if waited_s + 2 * STEP_S >= ready_s:
                 hint = f"if it needs more than {ready_s:.0f} s to become ready, {how_to_raise('load_timeout')}"
                 raise Unhealthy(f"{path_failure(self._path, status)}; {hint}")
@@ -62,6 +66,31 @@ class HealthPath:
 
     def watch(self, report: Callable[[Symptom | None], None], is_busy: Callable[[], bool]) -> None:
         threading.Thread(target=self._check_for_ever, args=(report, is_busy), name="health", daemon=True).start()
+
+    def _find_request(self, until_s: float) -> int:
+        """Try requests until the app does not reject one. Returns the most telling status."""
+        rejection = BAD_REQUEST  # as for a wrong host
+        for host in self._hosts:
+            plain = _request_for(host, self._path)
+            status = self._try(plain, until_s)
+            if status not in REJECTIONS:
+                return status
+            if status in REDIRECTS:
+                for request in _variants_of(plain):
+                    if (its_status := self._try(request, until_s)) not in REJECTIONS:
+                        return its_status
+            if status != BAD_REQUEST:
+                rejection = status
+        return rejection
+
+    def _try(self, request: WebRequest, until_s: float) -> int:
+        self._request = request
+        return self._check(until_s - time.monotonic(), lambda: False)
+
+    def _advice(self, status: int) -> str:
+        if status in REDIRECTS:
+            return "name the path to which it redirects, or another that responds with 2xx"
+        return f"it must answer a plain GET for {' or '.join(self._hosts)} with 2xx"
 
     def _check_for_ever(self, report: Callable[[Symptom | None], None], is_busy: Callable[[], bool]) -> None:
         failing_since_s: float | None = None
@@ -83,10 +112,7 @@ class HealthPath:
 
     def _check(self, timeout_s: float, is_busy: Callable[[], bool]) -> int:
         """The status of one request; 0: there was no response in time."""
-        path, query = path_and_query(self._path)
-        headers = [(b"host", b"localhost"), (b"user-agent", b"idunno-health")]
-        request = WebRequest("GET", path, query, headers, "", self._scheme, ("127.0.0.1", 0), ("localhost", 80))
-        response = self._app.begin(self._app.status_of(request, b""))
+        response = self._app.begin(self._app.status_of(self._request, b""))
         while not wait([response], STEP_S).done:
             if not is_busy():
                 timeout_s -= STEP_S
@@ -94,6 +120,21 @@ class HealthPath:
                 response.cancel()
                 return 0
         return 0 if response.cancelled() else response.result()
+
+
+def _request_for(host: str, target: str) -> WebRequest:
+    path, query = path_and_query(target)
+    headers = [(b"host", host.encode()), (b"user-agent", b"idunno-health")]
+    return WebRequest("GET", path, query, headers, client=("127.0.0.1", 0), server=(host, 80))
+
+
+def _variants_of(request: WebRequest) -> list[WebRequest]:
+    """The request with TLS, with its final slash added or removed, and with both."""
+    secure = replace(request, scheme="https")
+    if request.path == b"/":
+        return [secure]
+    path = request.path[:-1] if request.path.endswith(b"/") else request.path + b"/"
+    return [secure, replace(request, path=path), replace(secure, path=path)]
 
 
 def _passes(status: int) -> bool:

@@ -42,6 +42,7 @@ class Host:
             self._asgi = WsgiAdapter(app, self.threads, handlers)
         elif threads:
             _limit_threads(threads)
+        self.name = "localhost"  # the Host header of rows
         self._context = copy_context()
         self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)

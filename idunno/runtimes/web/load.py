@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import traceback
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from idunno.base.errors import ModelFailed
 from idunno.base.text import some_of
@@ -16,10 +16,15 @@ from idunno.runtimes.web.host import Host
 from idunno.runtimes.web.route import Route, fetch
 from idunno.runtimes.web.starting import start_app
 
+WRONG_HOST: Final = (400, 403, 404, 421)
+"""The statuses with which frameworks reject a Host header."""
+
 
 def load(setup: Setup) -> Predictor:
     launch = RunFiles.in_folder(setup.folder).launch
     host = start_app(setup.folder, launch)
+    if launch.route and setup.hosts:
+        _choose_name(host, launch.route, setup.hosts)
     warnings: list[str] = []
     fields = _checked_fields(host, launch.route, warnings) if launch.route and setup.signature is None else {}
     return BuiltInPredictor(
@@ -33,6 +38,15 @@ def load(setup: Setup) -> Predictor:
         web=host,
         route=launch.route,
     )
+
+
+def _choose_name(host: Host, route: str, names: tuple[str, ...]) -> None:
+    """Rows go to localhost, unless the app accepts only one of its host names."""
+    for name in ("localhost", *names):
+        host.name = name
+        if host.wait(fetch(host, "OPTIONS", route)).status not in WRONG_HOST:
+            return
+    host.name = "localhost"
 
 
 def _refuse(rows: list[Any]) -> NoReturn:

@@ -24,8 +24,12 @@ _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 async def fetch(host: Host, method: str, target: str, body: bytes = b"") -> Response:
     """Raises ModelFailed as `collect` does."""
     path, query = path_and_query(target)
-    headers = [(b"host", b"localhost"), (b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
-    request = WebRequest(method, path, query, headers, client=("0.0.0.0", 0), server=("localhost", 80))
+    headers = [
+        (b"host", host.name.encode()),
+        (b"content-type", b"application/json"),
+        (b"content-length", b"%d" % len(body)),
+    ]
+    request = WebRequest(method, path, query, headers, client=("0.0.0.0", 0), server=(host.name, 80))
     return await collect(host, request, body)
 
 

@@ -29,6 +29,7 @@ class ProcessSettings:
     ports: tuple[int, ...] = ()  # of the version and its name
     memory_bytes: int = 0  # 0: only the node's limit applies
     health: str = ""  # as in ModelConfig
+    hosts: tuple[str, ...] = field(default=(), compare=False)  # the same; a change replaces no process
 
 
 NO_SETTINGS: Final = ProcessSettings()

@@ -203,4 +203,5 @@ def _with_settings(request: Load, settings: ProcessSettings) -> Load:
         name_secrets=dict(settings.name_secrets),
         variables=dict(settings.variables),
         health=settings.health,
+        hosts=settings.hosts,
     )

@@ -62,6 +62,7 @@ class Restarts:
         self._working = Revision(None, ProcessSettings(ports=assignment.access.ports))
         self._revisions: dict[Runner, Revision] = {}
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
+        self._hosts: tuple[str, ...] = ()
         self._changed, self._turn = asyncio.Event(), asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self._is_closed = self._is_healing = False
@@ -114,6 +115,11 @@ class Restarts:
 
     def forget(self, runner: Runner) -> None:
         self._revisions.pop(runner, None)
+
+    def on_hosts(self, hosts: tuple[str, ...]) -> None:
+        """With other host names, a health path that has failed may pass. Call `check` next."""
+        if hosts != self._hosts:
+            self._hosts, self._failure = hosts, (None, "")
 
     def check(self) -> None:
         """Call this when the revision may have changed."""

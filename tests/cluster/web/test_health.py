@@ -15,6 +15,9 @@ import os
 broken = set()
 
 def app(environ, start):
+    if os.environ.get("ONLY_HOST") not in (None, environ["HTTP_HOST"]):
+        start("400 Bad Request", [])
+        return []
     path = environ["PATH_INFO"]
     broken.add(environ["QUERY_STRING"])
     fails = path in broken or environ["wsgi.input"].read().startswith(b"-")
@@ -89,12 +92,17 @@ def test_only_sick_processes_are_replaced_and_a_health_path_gates_deploys(cluste
         with pytest.raises(idunno.ModelFailed, match="idunno config gated --health PATH"):
             client.deploy("gated", app, web="main:app", strict=True)
         said = []
-        assert client.deploy("gated", app, web="main:app", on_warning=said.append).replay.uncalled
+        assert client.deploy("gated", app, web="main:app", told=said.append).replay.uncalled
         assert not any("warning:" in line for line in said)
         client.set_config("gated", health="/health")
         with pytest.raises(idunno.ModelFailed, match="/health responds 404"):
             client.deploy("gated", app, web="main:app", env={"STATUS": "404 Not Found"})
         assert client.deploy("gated", app, web="main:app", strict=True).replay.called == "its health path /health"
+        client.deploy("hosted", app, web="main:app", route="/score", env={"ONLY_HOST": "shop.test"})
+        with pytest.raises(idunno.ModelFailed, match="/health responds 400"):
+            client.set_config("hosted", health="/health")
+        client.set_config("hosted", hosts=["shop.test"])
+        assert call("/models/hosted", b"1")
         until(are_replaced, "new processes", timeout_s=60)
     assert call("/web/well/") == before["well"]
     assert "replaces this process: its health path /health responds 500" in cluster.command("logs", "--model", "path")

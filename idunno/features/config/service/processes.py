@@ -72,6 +72,7 @@ class ClusterSettings(SettingsSource):
             ports=ports_of(version) if has_code else version.access.ports,
             memory_bytes=config.memory,
             health=config.health if version.runtime == WEB else "",
+            hosts=config.hosts,
         )
 
     def _name_secrets(self, version: ModelRecord) -> list[SecretRecord]:
@@ -98,6 +99,7 @@ class ClusterSettings(SettingsSource):
             versions = [version for version in registry.all_versions() if version.configured.has_varied]
         for version in versions:
             if (host := self._host(version.model, version.version)) is not None:
+                host.restarts.on_hosts(self._node.machine.configs.of(version.model).hosts)
                 host.restarts.check()
 
 

@@ -15,13 +15,14 @@ class App:
         self.now, self.status_at = 0.0, status_at
         monkeypatch.setattr(path, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=self.sleep))
         monkeypatch.setattr(path, "wait", self.wait)
-        self.health = path.HealthPath(self, "/health")
+        self.health = path.HealthPath(self, "/health", ("a.test", "b.test"))
 
     @property
     def is_closed(self):
         return self.now >= 90
 
     def status_of(self, request, body):
+        self.request = request
         return Future()
 
     def begin(self, work):
@@ -45,7 +46,8 @@ def test_an_app_may_take_a_moment_to_become_ready(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("status", "said", "seconds"), [(500, "responds 500", 19), (404, "responds 404", 3), (None, "does not", 20)]
+    ("status", "said", "seconds"),
+    [(500, "responds 500", 19), (404, "responds 404", 3), (302, "responds 302", 3), (None, "does not", 20)],
 )
 def test_a_failed_load_names_path_and_status(monkeypatch, status, said, seconds):
     app = App(monkeypatch, lambda now: status)
@@ -62,3 +64,15 @@ def test_a_busy_process_is_not_sick(monkeypatch, status, is_busy, is_sick):
     app.health._check_for_ever(reports.append, lambda: is_busy)
     assert any(one and one.lasted_s >= 20 for one in reports) == is_sick
     assert reports[-1] is None
+
+
+def test_an_app_may_insist_on_its_host_on_tls_and_on_a_slash(monkeypatch):
+    def status_at(now):
+        if (b"host", b"b.test") not in app.request.headers:
+            return 400
+        return 200 if (app.request.scheme, app.request.path) == ("https", b"/health/") else 301
+
+    app, reports = App(monkeypatch, status_at), []
+    app.health.await_ready(20)
+    app.health._check_for_ever(reports.append, lambda: False)
+    assert set(reports) == {None}
