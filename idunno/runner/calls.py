@@ -86,7 +86,7 @@ class CallServer(Calls):
             stream = Call({}, row=batch.groups[0][0], endpoint=STREAM)
             self.open(request.stream, lambda _: model.open(stream, context), {}, is_generator=True)
             notes = batch.notes
-        self._open[request.stream].fingerprint = fingerprint(request, data).content
+        self._open[request.stream].fingerprint = fingerprint(request, data)
         response, line = self._poll(request, Poll({request.stream: 0}), began_s)
         return msgspec.structs.replace(response, notes=notes), line
 

@@ -3,8 +3,8 @@
 Rule 1: a check bypasses the channel, so it is no traffic. It waits in a thread of its own, so it
         also notices a blocked loop.
 Rule 2: its timeout runs only while the process has no other work. A busy process is not sick.
-Rule 3: an app may insist on its host name, on TLS or on a final slash. The load finds a request that
-        passes. No redirect is followed, since a login page would pass.
+Rule 3: an app may insist on its host name, on TLS or on a final slash. The load finds a request
+        that passes. No redirect is followed, since a login page would pass.
 """
 
 from __future__ import annotations
