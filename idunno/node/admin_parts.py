@@ -2,12 +2,13 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from functools import partial
 
 from idunno.features.audit.service import AuditService
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.doctor.service import DoctorService
 from idunno.features.gpus.service.checks import GpuChecks
-from idunno.features.health.service.exchange import HealthExchange
+from idunno.features.health.service.exchange import HealthExchange, why_unhealthy
 from idunno.features.health.service.own_report import OwnReport
 from idunno.features.network.service import NetworkService
 from idunno.features.notify.service.delivery import Delivery
@@ -49,6 +50,7 @@ class AdminParts(Parts):
         if self.serving is not None:
             report.address_problems = self.serving.problems
         self.health = HealthExchange(self.context, report)
+        self.scheduler.applications.why_unhealthy = partial(why_unhealthy, self.context)
         statuses = StatusService(
             self.context,
             self.membership,

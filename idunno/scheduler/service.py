@@ -66,10 +66,11 @@ class SchedulerService:
         self._leading: SchedulerLeader | None = None
         self._stop_tasks = Tasks()
         self._loop: asyncio.AbstractEventLoop | None = None
+        self.applications = ApplicationCalls(cluster)
         self._calls = (
             WorkerCalls(cluster, self.leading),
             ModelCalls(cluster, self._config, self._waiters, self.leading),
-            ApplicationCalls(cluster),
+            self.applications,
             JobCalls(cluster, self._config, self._waiters, self.leading, self._machine_ms, converter),
             RetentionCalls(cluster, self._machine_ms),
             StatsCalls(cluster, self._config, self._waiters, self.leading, self._window, self._clock_ms),

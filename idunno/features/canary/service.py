@@ -27,6 +27,7 @@ from idunno.features.canary.core import evidence, rules
 from idunno.features.canary.core.evidence import Evidence
 from idunno.features.canary.core.pairs import Sample, merged
 from idunno.features.canary.core.verdict import PROMOTED, UNDECIDED, verdict
+from idunno.features.health.service.exchange import why_unhealthy
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.canary import (
     CANARY,
@@ -101,6 +102,7 @@ class CanaryService:
         before = evidence.decode(rollout.evidence, rule)
         known = before if rule.accuracy is None else await self._with_labels(before, model, rollout.version, stable)
         samples, silent = await self._gather(model, rollout.version)
+        unhealthy = await why_unhealthy(self._node, model, rollout.version)
         now_ms, machine = self._node.now_ms(), self._node.machine
         if machine.registry.rollout(model) != rollout:
             return
@@ -109,6 +111,8 @@ class CanaryService:
             known = replace(
                 known, missing=f"the requests of {', '.join(silent[:NODES_NAMED])} are missing" if silent else ""
             )
+        if unhealthy:
+            known = replace(known, missing=unhealthy)
         report, decision = _report(machine, model, rollout, known, now_ms), b""
         if report.state != UNDECIDED:
             decision = msgspec.msgpack.encode(replace(report, decided=iso_time(now_ms)))

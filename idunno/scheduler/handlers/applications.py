@@ -2,12 +2,12 @@
 # choice of the leader.
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeAlias
 
 import msgspec
 
-from idunno.base.errors import NotFound
+from idunno.base.errors import Conflict, NotFound
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -55,6 +55,7 @@ _Change: TypeAlias = PutApplication | DeleteApplication | PromoteVersion | Confi
 class ApplicationCalls:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self.why_unhealthy: Callable[[str, int], Awaitable[str]] | None = None  # takes a model and a version
 
     def register(self, registrar: Registrar) -> None:
         registrar.register(SET_APPLICATION, self.set)
@@ -97,6 +98,7 @@ class ApplicationCalls:
 
     async def promote(self, call: Call[PromoteVersion]) -> ModelInfo:
         model = call.request.model
+        await self._check_health(call)
         await self._propose(c.Promote(model, call.request.percent), call)
         machine = await self._cluster.read(left_s(call))
         newest = machine.registry.rollout(model) or machine.registry.pending(model) or machine.registry.get(model)
@@ -151,6 +153,15 @@ class ApplicationCalls:
     async def set_rule(self, call: Call[SetCanaryRule]) -> Empty:
         await self._propose(c.SetRule(call.request.model, encode_rule(call.request.rule)), call)
         return Empty()
+
+    async def _check_health(self, call: Call[PromoteVersion]) -> None:
+        """Raises Conflict if a canary that fails its health path would get more requests."""
+        model = call.request.model
+        rollout = (await self._cluster.read(left_s(call))).registry.rollout(model)
+        if self.why_unhealthy is None or rollout is None or call.request.percent <= rollout.percent:
+            return
+        if why := await self.why_unhealthy(model, rollout.version):
+            raise Conflict(f"{why}: see `idunno logs --model {model}`, or abort it with `idunno rollback {model}`")
 
     async def _propose(self, command: c.Command, call: Call[_Change]) -> Changed:
         since = c.SINCE[type(command)]

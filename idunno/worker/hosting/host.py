@@ -465,6 +465,8 @@ class ModelHost:
             self._begin_backoff("no memory")
             raise NotReady(str(error)) from error
         except IdunnoError as error:
+            if self.restarts.settings.health:  # each further attempt waits for the path again
+                self._loader.record_failure(self.key, str(error))
             self._crashes += 1
             self._begin_backoff("died")
             raise NotReady(f"model {self.assignment.model} could not be loaded: {without_lines(str(error))}") from error

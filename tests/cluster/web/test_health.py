@@ -103,6 +103,13 @@ def test_only_sick_processes_are_replaced_and_a_health_path_gates_deploys(cluste
             client.set_config("hosted", health="/health")
         client.set_config("hosted", hosts=["shop.test"])
         assert call("/models/hosted", b"1")
+        stable = call("/web/gated/")
+        client.deploy("gated", app, web="main:app", canary=99)
+        until(lambda: call("/web/gated/") != stable or None, "the canary")
+        assert all(call("/web/gated/?/health") for _ in range(3))
+        until(lambda: "gated fails its health" in str(client.status().attention) or None, "its problem")
+        with pytest.raises(idunno.Conflict, match="fails its health path on n1"):
+            client.promote("gated")
         until(are_replaced, "new processes", timeout_s=60)
     assert call("/web/well/") == before["well"]
     assert "replaces this process: its health path /health responds 500" in cluster.command("logs", "--model", "path")

@@ -16,6 +16,7 @@ import msgspec
 from idunno.base.errors import Incompatible
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, until_beat_s
+from idunno.base.text import some_of
 from idunno.coordinator.api import Attention
 from idunno.features.health import core
 from idunno.features.health.service.drift import DriftTracker
@@ -35,6 +36,18 @@ class AskReport(msgspec.Struct, frozen=True):
 
 
 REPORT: Final = Method("node.health", AskReport, Report, Role.NODE)
+
+
+async def why_unhealthy(node: NodeContext, model: str, version: int) -> str:
+    """Says where the version fails its health path now; "" if no worker reports that."""
+    machine = node.machine
+    record = machine.registry.version(model, version)
+    if record is None or not machine.configs.of(model).health:
+        return ""
+    workers = [worker.node for worker in record.workers]
+    reports, _ = await node.call_all(workers, REPORT, AskReport(None), timeout_s=TIMEOUT_S)
+    names = sorted(machine.roster.name(one) for one, report in reports.items() if (model, version) in report.unhealthy)
+    return f"version {version} fails its health path on {some_of(names)}" if names else ""
 
 
 class HealthExchange:

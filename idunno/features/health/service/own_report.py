@@ -32,6 +32,7 @@ class Report(msgspec.Struct, frozen=True):
     awaited: list[str] = []  # what it has yet to do before it is known to work
     uncalled: list[str] = []  # the models that it has passed without a call; at most PER_KIND_MAX
     doubted: list[str] = []  # the models that have failed here, and have not been seen to work since
+    unhealthy: list[tuple[str, int]] = []  # the versions that fail their health path here
 
 
 class OwnReport:
@@ -98,4 +99,5 @@ class OwnReport:
             awaited.append(f"{name} has yet to load {some_of(sorted({model for model, _ in unproved}))}")
         uncalled = sorted({model for model, _ in self._proofs.uncalled()})
         doubted = [] if self._doubts is None else sorted(self._doubts.models())
-        return Report(core.merged(problems), awaited, uncalled[: core.PER_KIND_MAX], doubted)
+        unhealthy = sorted({key for key, _ in self._healer.failing_paths()})[: core.PER_KIND_MAX]
+        return Report(core.merged(problems), awaited, uncalled[: core.PER_KIND_MAX], doubted, unhealthy)
