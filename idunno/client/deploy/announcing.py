@@ -8,7 +8,6 @@ from typing import Final
 import msgspec
 
 from idunno.base.text import some_of
-from idunno.client.deploy.dropped import dropped_warning
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import Listener
 from idunno.features.secrets.client.deploying import late_variables_note
@@ -16,6 +15,7 @@ from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.runs.dropped import dropped_warning
 from idunno.models.runs.spec import RunSpec
 
 KEYS_SHOWN: Final = 12

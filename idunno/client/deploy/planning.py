@@ -10,7 +10,6 @@ from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFo
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
-from idunno.client.deploy.dropped import Dropped, dropped_counts, dropped_flags
 from idunno.client.deploy.env_files import check_hides_env_files
 from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest
@@ -25,6 +24,7 @@ from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.runs.dropped import Dropped, dropped_counts, dropped_flags
 from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.models.runs.supplied import names_in, unsupplied
 from idunno.scheduler.api.applications import StoredModel

@@ -77,7 +77,7 @@ def texts(line: str) -> list[str]:
 
 def test_commands_and_short_names_are_offered_with_what_they_do() -> None:
     assert texts("de") == ["delete", "deploy"]
-    assert texts("c") == ["c1", "c2", "c3", "c4", "c5", "cancel", "chat", "clock"]
+    assert texts("c") == ["c1", "c2", "c3", "c4", "c5", "cancel", "chat", "clock", "config"]
     assert texts("token ") == ["ls", "new", "revoke"]
     assert texts("help tok") == ["token"]
     assert Offer("delete", "move to the trash") in offers(cli, [], "de", lambda kind, prefix: [])

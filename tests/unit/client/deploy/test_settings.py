@@ -8,7 +8,6 @@ import pytest
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.client.declarations.cluster_file import read, write
 from idunno.client.deploy.announcing import settings_note
-from idunno.client.deploy.dropped import dropped_counts, dropped_flags, dropped_warning
 from idunno.client.deploy.env_files import check_hides_env_files
 from idunno.features.replicas.client import choice_for
 from idunno.features.secrets.api import SealedEnv
@@ -20,6 +19,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.projects.find import find_project
+from idunno.models.runs.dropped import dropped_counts, dropped_flags, dropped_warning
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.spec import RecordedFlags, run_spec
 from idunno.models.runs.supplied import unsupplied
