@@ -25,6 +25,8 @@ class Outbox(Generic[Message]):
 
     def put(self, message: Message, data: Sequence[Bytes] = ()) -> None:
         """Send it as soon as there is room. The data must not change meanwhile."""
+        if not self._waiting and self._send(message, data):
+            return
         self._waiting.append((message, data))
         if self._timer is None:
             self.flush()

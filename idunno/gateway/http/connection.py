@@ -52,10 +52,14 @@ class Head(NamedTuple):
     siblings: Siblings
 
 
+_NO_ADDRESS: Final[tuple[str, int]] = "", 0
+
+
 class Connection(asyncio.Protocol):
     def __init__(self, site: Site) -> None:
         self.site = site
         self.client = ""  # its address
+        self.addresses = _NO_ADDRESS, _NO_ADDRESS  # host and port of the client, and of this server
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._parser = httptools.HttpRequestParser(self)
         self._in_flight: deque[Request] = deque()  # in the order of their responses
@@ -84,6 +88,8 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         site = self.site
         site.connections.add(self)
+        client, server = map(transport.get_extra_info, ("peername", "sockname"))
+        self.addresses = (client or _NO_ADDRESS)[:2], (server or _NO_ADDRESS)[:2]  # the client may have left
         self.client = self.addresses[0][0]
         if len(site.connections) > site.connections_max:
             self._fail(Exhausted(f"there are {site.connections_max} connections already: try again later"))
@@ -524,13 +530,6 @@ class Connection(asyncio.Protocol):
             self._transport.write_eof()
         else:
             self._transport.close()
-
-    @property
-    def addresses(self) -> tuple[tuple[str, int], tuple[str, int]]:
-        """Host and port of the client, and of this server."""
-        client, server = map(self._transport.get_extra_info, ("peername", "sockname"))
-        unknown = "", 0  # the client has left
-        return (client or unknown)[:2], (server or unknown)[:2]
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
         """Status, body and type of the response to a refused request."""

@@ -101,7 +101,10 @@ class ReplicaPool:
     def place_web(self, opening: InferenceRequest, now: float) -> bool:
         """For a pool with a process here. Returns whether the opening went to another node."""
         clock = self._owner.clock()
-        channel = min(self.channels.values(), key=lambda one: one.web.load(clock))
+        if len(self.channels) == 1:
+            (channel,) = self.channels.values()
+        else:
+            channel = min(self.channels.values(), key=lambda one: one.web.load(clock))
         self.batches += 1
         if type(opening) is WebStepRequest:
             opening.mark_for(self.queue.signature)

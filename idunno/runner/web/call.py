@@ -28,9 +28,15 @@ class AppCall:
     task: asyncio.Task[None]
 
     def __init__(
-        self, number: int, request: WebRequest, body: bytes, on_progress: Callable[[AppCall, bool], None]
+        self,
+        number: int,
+        request: WebRequest,
+        body: bytes,
+        is_declared: bool,
+        on_progress: Callable[[AppCall, bool], None],
     ) -> None:
         self.number, self.request, self.body = number, request, body
+        self.is_declared = is_declared  # it is for the route that is free of effects
         self.cancel_s = math.inf  # when its handler is cancelled
         self.step: WebStep | None = None  # the one that waits for an event
         self.due_s = 0.0  # when that step is answered in any case; without one, when the call expires
@@ -113,8 +119,12 @@ class AppCall:
     def _start(self, message: Message) -> None:
         if not 200 <= (status := int(message["status"])) <= 599:
             raise RuntimeError(f"{status} is not the status of a response")
-        self.status, self.headers = status, [(bytes(name), bytes(value)) for name, value in message.get("headers", ())]
-        for name, value in self.headers:
+        headers = []
+        for name, value in message.get("headers", ()):
+            is_plain = type(name) is bytes and type(value) is bytes
+            headers.append((name, value) if is_plain else (bytes(name), bytes(value)))
+        self.status, self.headers = status, headers
+        for name, value in headers:
             if name.lower() == b"content-length" and value.isdigit():
                 self._missing = int(value)
         if not self._is_closed:

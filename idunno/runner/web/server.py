@@ -116,7 +116,8 @@ class WebServer:
                 return self._refuse(step, ModelFailed("the app's process has dropped this request"))
             if max(len(self._running), len(self._calls)) >= REQUESTS_MAX:
                 return self._refuse(step, Exhausted(f"the app has {REQUESTS_MAX} open requests: try again later"))
-            call = self._calls[step.stream] = AppCall(step.stream, step.request, body, self._on_progress)
+            declared = is_declared(step.request, self._context.signature.route)
+            call = self._calls[step.stream] = AppCall(step.stream, step.request, body, declared, self._on_progress)
             call.task = self._loop.create_task(self._run(call, step.id, now_s))
             self._running.add(call)
         if call.step is not None:  # it was lost with a link, or the client has gone
@@ -152,8 +153,7 @@ class WebServer:
         """At once: what the app does next may block the loop."""
         self._hung, self._progress_s = 0, time.monotonic()
         if is_start and call.step is not None:  # a request can be repeated only until its client has the head
-            is_repeatable = is_declared(call.request, self._context.signature.route)
-            call.due_s = self._progress_s + (POLL_S if is_repeatable else TICK_S)
+            call.due_s = self._progress_s + (POLL_S if call.is_declared else TICK_S)
         self._answer_if_ready(call)
 
     def _answer_if_ready(self, call: AppCall, *, is_due: bool = False) -> None:
@@ -168,7 +168,7 @@ class WebServer:
         self._respond(step.id, event, data)
         if event.is_last and step.step == "open":  # else it stays until its end has arrived
             self._close(call)
-        if event.is_last and not step.sequence and event.status < 300:
+        if call.is_declared and event.is_last and not step.sequence and event.status < 300:
             self._observe(call, data)
 
     def _close(self, call: AppCall) -> None:

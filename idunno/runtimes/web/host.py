@@ -119,7 +119,7 @@ class Host:
         self._error_s = time.monotonic()
 
     def _scope(self, request: WebRequest) -> dict[str, Any]:
-        path = unquote(request.path)
+        path = unquote(request.path.decode()) if request.path.isascii() else unquote(request.path)  # text is faster
         # Else a router that strips the prefix would see another path than the middleware before it.
         prefix = "" if request.root_path in path else request.root_path
         return {
