@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.announcing import settings_note
+from idunno.client.deploy.env_files import check_hides_secrets
 from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.replicas import client as replicas
@@ -85,6 +86,7 @@ def dry_run(request: DeployRequest, path: str | os.PathLike[str]) -> DeployPlan:
         raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
     project = replace(request.project, model=model, access=Access(tuple(request.secrets), tuple(request.ports)))
     found = find_local_files(local, replace(request, project=project))
+    check_hides_secrets(found, project.kept_files, project.config)
     flags = RecordedFlags(project.access, request.needs, request.counts)
     spec = run_spec(found.runtime, found.run_files, flags, project.config)
     choice = replicas.choice_for(spec)

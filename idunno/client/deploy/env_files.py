@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Set
 from pathlib import Path
 from typing import Final
 
@@ -11,38 +12,48 @@ from idunno.base.text import some_of
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.runs.supplied import names_in
 from idunno.scheduler.api.applications import StoredModel
 
 SEARCHED_BYTES_MAX: Final = 64 * 1024
-_CODE_OR_TEMPLATE: Final = re.compile(r"\.(py|toml)$|example|sample|template|\.dist$")
+_CODE_OR_TEMPLATE: Final = re.compile(r"(?i)\.(py|toml|dist|tpl|tmpl)$|example|sample|template")
 
 
 def check_hides_env_files(found: FoundModel, serving: StoredModel | None, config: ModelConfig) -> None:
     """Raises InvalidArgument for the file of a forgotten flag, or of a `config --env-file`."""
     published = {file.path for file in serving.files} if serving is not None else set()
-    added = {file.name: file.path for file in found.files if file.path and file.name not in published}
-    exposed = sorted(name for name in added if name.endswith(".env"))
-    for name, path in added.items():
-        if config.secrets and (secrets := _secrets_in(path, config)):
-            raise InvalidArgument(
-                f"every user could read {name}, which sets the secret {some_of(secrets)}: name it in {IGNORE}"
-            )
+    check_hides_secrets(found, published, config)
+    exposed = sorted(file.name for file in found.local if file.name.endswith(".env") and file.name not in published)
     if exposed and serving is not None and serving.access.env_file:
         raise InvalidArgument(
             f"every user could read {some_of(exposed)}: add `--env-file FILE`, or name it in {IGNORE}"
         )
 
 
+def check_hides_secrets(found: FoundModel, published: Set[str], config: ModelConfig) -> None:
+    """Raises InvalidArgument if a file that is not yet `published` sets a secret of the name."""
+    for file in found.files if config.secrets else ():
+        if file.path is None or file.name in published or _CODE_OR_TEMPLATE.search(file.name):
+            continue
+        if (secrets := _secrets_in(file.path, config)) and not _is_wanted(file.name, file.path):
+            raise InvalidArgument(
+                f"every user could read {file.name}, which sets the secret {some_of(secrets)}: "
+                f"name it in {IGNORE}, or write `!{file.name}` there to send it"
+            )
+
+
+def _is_wanted(name: str, path: Path) -> bool:
+    """Whether the project's ignore file asks for this very file."""
+    folder = Path(str(path.absolute()).removesuffix(name))
+    return IgnoreFile(folder).names(name)
+
+
 def _secrets_in(path: Path, config: ModelConfig) -> list[str]:
-    """A file with another suffix than .env counts only if it has nothing but settings."""
+    """A file with another suffix than .env counts only if it is a valid env file."""
     if path.name.endswith(".env"):
         return sorted(names_in(path).intersection(config.secrets))
-    if _CODE_OR_TEMPLATE.search(path.name) or path.stat().st_size > SEARCHED_BYTES_MAX:
-        return []
-    names = names_in(path)
-    if not names or not names <= {*config.secrets, *config.env}:
+    if path.stat().st_size > SEARCHED_BYTES_MAX or names_in(path).isdisjoint(config.secrets):
         return []
     try:
         values = read_env_file(path)

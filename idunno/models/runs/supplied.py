@@ -10,7 +10,7 @@ from typing import Final
 from idunno.models.hosted.config import ModelConfig
 
 ENV_FILE_BYTES_MAX: Final = 1024 * 1024
-_ASSIGNMENT: Final = re.compile(r"(?m)^[^\w#\n]*(?:export )?([\w.-]+)[ \t]*=")
+_ASSIGNMENT: Final = re.compile(r"(?m)^[^\w#\n]*+(?:export )?([\w.-]+)[ \t]*=")
 _QUOTED_VALUE: Final = re.compile(r"""=[ \t]*("[^"]*"|'[^']*')""")
 # A version stores its differences as the lines that models/projects/differences.py writes.
 _LACKS_VARIABLE: Final = re.compile(r": the variable (\S+) is not set|add --env (WERKZEUG_RUN_MAIN)=true$")

@@ -46,7 +46,8 @@ class Doubts:
         if unlisted := self._listed_s.keys() - listed:
             counts = {one.model: one for one in await self._counts()}
             for failure in unlisted:
-                if now_s >= self._listed_s[failure] + QUIET_S or _is_over(failure, counts.get(failure.model)):
+                pinned = self._node.machine.pinned_versions(failure.model)
+                if now_s >= self._listed_s[failure] + QUIET_S or _is_over(failure, counts.get(failure.model), pinned):
                     del self._listed_s[failure]
         if self._listed_s.keys() != self._saved:
             await self._save()
@@ -67,10 +68,14 @@ class Doubts:
             log.warning("failing models not saved", extra={"reason": str(error)})
 
 
-def _is_over(failure: FailingVersion, counts: Counts | None) -> bool:
+def _is_over(failure: FailingVersion, counts: Counts | None, pinned: list[int]) -> bool:
+    """`pinned`: the versions beside the serving one. The counts do not tell them apart."""
     if counts is None:  # the gateway may not know the model yet
         return False
-    if counts.version != failure.version:
+    if failure.version not in (counts.version, *pinned):
         return True
-    other_routes = [one for one in counts.routes if failure.route and f"{one.method} {one.route}" != failure.route]
-    return counts.stats.answered > sum(one.requests - one.errors for one in other_routes)
+    successes = counts.stats.answered
+    for one in counts.routes:
+        is_other = bool(failure.route) and f"{one.method} {one.route}" != failure.route
+        successes -= one.requests - one.errors if is_other else one.rejected
+    return successes > 0

@@ -39,13 +39,15 @@ REPORT: Final = Method("node.health", AskReport, Report, Role.NODE)
 
 
 async def why_unhealthy(node: NodeContext, model: str, version: int) -> str:
-    """Says where the version fails its health path now; "" if no worker reports that."""
+    """Says where the version fails its health path now; "" if its workers report no failure."""
     machine = node.machine
     record = machine.registry.version(model, version)
     if record is None or not machine.configs.of(model).health:
         return ""
     workers = [worker.node for worker in record.workers]
-    reports, _ = await node.call_all(workers, REPORT, AskReport(None), timeout_s=TIMEOUT_S)
+    reports, errors = await node.call_all(workers, REPORT, AskReport(None), timeout_s=TIMEOUT_S)
+    if errors and not reports:
+        return f"the health of version {version} is unknown, because none of its workers responds"
     names = sorted(machine.roster.name(one) for one, report in reports.items() if (model, version) in report.unhealthy)
     return f"version {version} fails its health path on {some_of(names)}" if names else ""
 

@@ -23,10 +23,12 @@ class RouteStats(msgspec.Struct, gc=False):
     errors: int = 0  # those with a status of 500 or more, or without a response
     seconds: float = 0.0  # the total latency of all requests
     is_failing: bool = False  # it is listed as a problem
+    rejected: int = 0  # requests with a status from 400 to 499
 
     def include(self, other: RouteStats) -> None:
         self.requests += other.requests
         self.errors += other.errors
+        self.rejected += other.rejected
         self.seconds += other.seconds
 
 
@@ -43,6 +45,8 @@ class RouteTable:
         row.seconds += seconds
         if status >= 500:
             row.errors += 1
+        elif status >= 400:
+            row.rejected += 1
 
     def rows(self, failing: Collection[Route]) -> list[RouteStats]:
         """One row for each name, the busiest first."""

@@ -122,7 +122,8 @@ def test_the_env_file_of_a_name_is_not_published_under_any_name(tmp_path, name):
     harmless = {"README.md": "Set it:\nKEY=yours", "env.example": "KEY=yours", "a.py": "KEY=None", "blank": "KEY="}
     check_hides_env_files(app_with(tmp_path, harmless), None, config)
     with pytest.raises(InvalidArgument, match=f"every user could read {name}"):
-        check_hides_env_files(app_with(tmp_path, {name: "# ours\nKEY=hidden"}), None, config)
+        check_hides_env_files(app_with(tmp_path, {name: "# ours\nKEY=hidden\nDEBUG=0"}), None, config)
+    check_hides_env_files(app_with(tmp_path, {".idunnoignore": f"!{name}"}), None, config)
 
 
 def test_a_config_table_is_read_as_the_cluster_stores_it_and_written_back():

@@ -13,12 +13,19 @@ from idunno.gateway.inference.core.stats import Counts, RequestStats
 
 
 @pytest.mark.parametrize(
-    ("version", "answered", "seconds", "doubted"),
-    [(1, "/health", 590, {"shop"}), (1, "/score", 3, set()), (2, "/health", 3, set()), (1, "/health", 600, set())],
+    ("version", "answered", "rejected", "seconds", "doubted"),
+    [
+        (1, "/health", 0, 590, {"shop"}),
+        (1, "/score", 0, 3, set()),
+        (1, "/score", 5, 3, {"shop"}),
+        (2, "/health", 0, 3, set()),
+        (1, "/health", 0, 600, set()),
+    ],
 )
-def test_a_failure_stays_in_doubt_through_a_restart(version, answered, seconds, doubted):
-    node = SimpleNamespace(disk=AsyncMock())
-    counts = Counts("shop", version, RequestStats(answered=5), 0, 0, [RouteStats("GET", answered, requests=5)])
+def test_a_failure_stays_in_doubt_through_a_restart(version, answered, rejected, seconds, doubted):
+    node = SimpleNamespace(disk=AsyncMock(), machine=SimpleNamespace(pinned_versions=lambda model: []))
+    routes = [RouteStats("GET", answered, requests=5, rejected=rejected)]
+    counts = Counts("shop", version, RequestStats(answered=5), 0, 0, routes)
     before, after = (Doubts(node, AsyncMock(return_value=[counts])) for _ in range(2))
 
     async def restart():
