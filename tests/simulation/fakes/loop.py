@@ -15,7 +15,9 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import enum
+import gc
 import heapq
+import inspect
 import sys
 import warnings
 from asyncio import events
@@ -226,10 +228,11 @@ class SimLoop(asyncio.AbstractEventLoop):
                 warnings.simplefilter("ignore")  # what a `finally` would still begin is never awaited
                 for task in tasks:
                     task._log_destroy_pending = False  # type: ignore[attr-defined]
-                    try:
-                        task.get_coro().close()
-                    except BaseException as error:  # noqa: BLE001 - code that awaits in a `finally` cannot end quietly
-                        error.__traceback__ = error.__context__ = error.__cause__ = None
+                    for coroutine in (task.get_coro(), *_inside_generators(task.get_coro())):
+                        try:
+                            coroutine.close()
+                        except BaseException as error:  # noqa: BLE001 - code that awaits in a `finally` cannot end quietly
+                            error.__traceback__ = error.__context__ = error.__cause__ = None
         finally:
             events._set_running_loop(before)
 
@@ -372,6 +375,16 @@ class SimLoop(asyncio.AbstractEventLoop):
         if not task.done():
             raise TimeoutError(f"the world's own story was not over at {until_s:g} s")
         return task.result()
+
+
+def _inside_generators(awaited):
+    """The coroutines that this one awaits through async generators, which `close` does not pass."""
+    while inspect.iscoroutine(awaited):
+        awaited = awaited.cr_await
+    for generator in filter(inspect.isasyncgen, gc.get_referents(awaited)):
+        if inspect.iscoroutine(generator.ag_await):
+            yield generator.ag_await
+        yield from _inside_generators(generator.ag_await)
 
 
 def new_loop(scheduler: Scheduler, name: str, host: Host | None = None) -> SimLoop:
