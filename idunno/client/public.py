@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import typing as _typing
 
+from idunno.features.schedules.client import DatasetOptions as DatasetOptions
 from idunno.features.config.api import ConfigInfo as ConfigInfo
 from idunno.features.config.api import Setting as Setting
 from idunno.models.hosted.config import ModelConfig as ModelConfig

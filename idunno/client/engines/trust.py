@@ -66,7 +66,7 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
     if config.env and pinned.kind not in WITHOUT_CODE:  # they are not pinned, and others may have set them
         raise InvalidArgument(
             f"the settings of {plan.model} have variables ({some_of(list(config.env))}), which apply only in the "
-            "cluster: omit local=True, or unset them and deploy with --env"
+            "cluster: omit local=True, or unset them and deploy with `--env`"
         )
     trusted = {trust} if isinstance(trust, str) else set(() if isinstance(trust, bool) else trust)
     others = None if stored.other_authors is None else sorted(set(stored.other_authors) - trusted)
