@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.hosted.containers import Container
 from idunno.models.kinds.folders import ENTRY
 
 START_SINCE: Final = 9
@@ -39,6 +40,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     env: dict[str, str] = {}  # environment variables; every user can read them
     workers: int = 0  # the worker processes that the project's command asks for; 0: it does not say
     start: Start | None = None  # None: it is no web app, or release 0.5.0 has stored it
+    container: Container | None = None  # None: it runs in the sandbox
 
 
 class _Entry(msgspec.Struct):

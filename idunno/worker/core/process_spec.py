@@ -44,12 +44,13 @@ class ProcessSpec:
     network: Network | None = None
     listens: bool = False  # as in Kind
     gpu: Gpu | None = None
+    image: str = ""  # the id of its container's image, in the node's image store; "": it has none
     settings: ProcessSettings = NO_SETTINGS
 
     @property
     def fits_spare(self) -> bool:
         """Whether it needs no wider sandbox than a process that was started ahead."""
-        return self.network is None and not self.listens and self.gpu is None
+        return self.network is None and not self.listens and self.gpu is None and not self.image
 
 
 PLAIN_PROCESS: Final = ProcessSpec()

@@ -1,0 +1,21 @@
+"""What all processes know of a version that runs in a container."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+CONTAINERS_SINCE: Final = 9
+"""The state machine version that brought them."""
+
+
+class Container(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How a version's image is started. Every user can read this, unlike the image."""
+
+    image: str  # its id: the SHA-256 of its configuration, in hex
+    architecture: str  # as images name it: "amd64" or "arm64"
+    command: tuple[str, ...] = ()  # it replaces ENTRYPOINT and CMD
+    port: int = 0  # of `--port`; 0: the runner finds it
+    exposed: tuple[int, ...] = ()  # the TCP ports of EXPOSE
+    port_variable: int = 0  # the image's own value of $PORT

@@ -1,0 +1,26 @@
+"""A model's container, as the runner sees it. The runner is in the container's network."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+
+class AppContainer(Protocol):
+    """A container that ends with this process. Its output goes to this process's stderr. The
+    methods block, and any thread may call them."""
+
+    def start(self, variables: Mapping[str, str], command: Sequence[str] = ()) -> None:
+        """Start it, once. `variables` override the image's. Raises ModelFailed."""
+
+    def listening(self) -> list[tuple[str, int]]:
+        """The addresses at which its TCP servers can be reached now."""
+
+    def cpu_s(self) -> float:
+        """The CPU time of all its processes. It is cheap to read, and up to 0.2 s old."""
+
+    def wait(self, timeout_s: float | None = None) -> int | None:
+        """Its exit status, which is 128 + N after signal N; None if it runs at the timeout."""
+
+    def stop(self, timeout_s: float) -> None:
+        """Send it its stop signal, and wait for its end for at most this long."""
