@@ -92,7 +92,7 @@ def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptio
     elif relaxed:
         lines.append(relaxed)
     elif found.unused_env_file and not found.app_commands:
-        lines.append(project.command())
+        lines.append(project.deploy_command())
     if lines:
         error.args = ("\n".join([str(error), "", *lines]),)
 

@@ -161,7 +161,7 @@ def _commands(folder: Folder, candidates: Sequence[App], options: ProjectOptions
     found_there = [folder.root / one for one in places if folder.skipped.get(one) == HIDDEN]
     found_there = [path for path in found_there if not _is_in_settings(path, options)]
     options = replace(options, env_file=options.env_file or next(iter(found_there), None))
-    return "\n".join(replace(options, web=str(app)).command() for app in candidates[: saved_models.SHOWN_MAX])
+    return "\n".join(replace(options, web=str(app)).deploy_command() for app in candidates[: saved_models.SHOWN_MAX])
 
 
 def _could_not_load(folder: Folder, found: FoundModel) -> bool:

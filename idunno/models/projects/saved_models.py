@@ -42,7 +42,7 @@ def only_model(
     draft = draft_advice(root, folder.files)
     if len(models) > 1:
         commands = "\n".join(
-            replace(options, path=posixpath.join(options.path, one)).command() for one in models[:SHOWN_MAX]
+            replace(options, path=posixpath.join(options.path, one)).deploy_command() for one in models[:SHOWN_MAX]
         )
         raise InvalidArgument(
             f"{root} has {len(models)} models, {some_of(models)}: deploy one of these files, or chain them in a model.py"

@@ -43,6 +43,14 @@ class ProjectOptions:
     groups: tuple[str, ...] = ()
     extras: tuple[str, ...] = ()
     """These two select from the list of packages."""
+    container: bool | None = None
+    """Whether it runs in a container. None: as the name's last version does."""
+    command: str = ""
+    """A shell's command line, which starts the container's server."""
+    port: int = 0
+    python: str = ""
+    apt: tuple[str, ...] = ()
+    """These two are for a Dockerfile that idunno writes."""
     model: str = "NAME"
     """This and the next two only serve the commands in messages."""
     path: str = ""
@@ -70,19 +78,29 @@ class ProjectOptions:
         flags += [("--extra", name) for name in self.extras if name]
         if self.relax:
             flags.append(("--relax",))
-        return flags
+        if self.container:
+            flags.append(("--container",))
+        return [*flags, *self.container_flags()]
 
-    def command(self) -> str:
+    def container_flags(self) -> list[tuple[str, ...]]:
+        """The given options that need a container."""
+        single = {"--command": self.command, "--port": self.port, "--python": self.python}
+        flags: list[tuple[str, ...]] = [(flag, str(value)) for flag, value in single.items() if value]
+        return [*flags, *(("--apt", name) for name in self.apt)]
+
+    def deploy_command(self) -> str:
         """The whole command, as an indented line."""
         flags = [OTHER_WORDS.get(), *self.flags(), *(("--secret", name) for name in self.access.secrets)]
         flags += [("--network", str(port)) for port in self.access.ports]
+        if self.container is False:
+            flags.append(("--no-container",))
         return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *(word for one in flags for word in one)])
 
     def relaxed(self, failure: str, commands: str) -> str:
         """These commands, or else its own, with `--relax`; "" unless the failure advises that."""
         if self.relax or not self.path or "--relax" not in failure:
             return ""
-        lines = (commands or self.command()).splitlines()
+        lines = (commands or self.deploy_command()).splitlines()
         return "\n".join(f"{line} --relax" for line in lines)
 
     def check(self, api: str, choices: Choices) -> None:
