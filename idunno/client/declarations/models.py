@@ -157,7 +157,8 @@ def _new_version(request: DeployRequest, source: str, needs: Needs, stored: Stor
 def _steps_without_path(cluster: Client, name: str, entry: ModelEntry, stored: StoredModel | None) -> list[Step]:
     if stored is None:
         raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
-    if entry.needs.resolved(stored.needs) != stored.needs:
+    wanted = entry.needs.resolved(stored.needs)
+    if (wanted.labels, wanted.device) != (stored.needs.labels, stored.needs.device):
         raise InvalidArgument(
             f"model {name} requires {stored.needs}, and changing that takes a new version: give its path, "
             "as `idunno export --models DIR` does"

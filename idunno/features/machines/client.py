@@ -7,6 +7,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
+from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.runs.spec import RunSpec
@@ -19,8 +20,15 @@ async def check(client: Base, model: str, stated: StatedNeeds) -> None:
     """Fail before a long download or upload, and where older nodes would ignore the needs. Raises
     Incompatible, Conflict, PermissionDenied."""
     if needs := stated.resolved():
-        await client._check_upgraded(NEEDS_SINCE, f"requiring {needs}")
+        await client._check_upgraded(CONTAINERS_SINCE if needs.container else NEEDS_SINCE, f"requiring {needs}")
         await client._call(CHECK_NEEDS, CheckNeeds(model, stated.before(NOTHING)))
+
+
+async def container_architecture(client: Base, model: str, needs: StatedNeeds) -> str:
+    """The architecture to build for: that of the most workers which would run the caller's image.
+    Raises Conflict with each worker's reason if none would, and as `check` does."""
+    await client._check_upgraded(CONTAINERS_SINCE, "a container")
+    return own_architecture()
 
 
 async def of_model(client: Base, model: str, spec: RunSpec, *, inherit: bool, is_remote: bool) -> StatedNeeds:
@@ -43,7 +51,8 @@ def notice(info: ModelInfo, given: StatedNeeds, stated: StatedNeeds) -> str:
     needs = Needs(tuple(info.require), info.device)
     if needs == given.resolved():
         return ""
-    source = "its model.toml says" if needs == stated.resolved() else "the serving version does"
+    is_stated = needs == StatedNeeds(stated.require, stated.device).resolved()
+    source = "its model.toml says" if is_stated else "the serving version does"
     options = ["`--require none`"] if needs.labels else []
     if needs.gpu:
         options.append("`--device cpu`")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 from typing import Final
 
 import msgspec
@@ -19,3 +20,9 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     port: int = 0  # of `--port`; 0: the runner finds it
     exposed: tuple[int, ...] = ()  # the TCP ports of EXPOSE
     port_variable: int = 0  # the image's own value of $PORT
+
+
+def own_architecture() -> str:
+    """This machine's, as images name it."""
+    machine = platform.machine().lower()
+    return {"x86_64": "amd64", "aarch64": "arm64"}.get(machine, machine)

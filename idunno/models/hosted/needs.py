@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -23,37 +23,76 @@ NO_LABELS: Final = "none"
 """Stands for an empty list on the command line, so it is not a label."""
 _WORD: Final = r"[A-Za-z0-9][A-Za-z0-9._/-]{0,62}"
 
+CONTAINERS_FOR: Final = ("admins", "all", "off")
+"""The values of `containers` in node.toml."""
+REASON_CHARACTERS_MAX: Final = 1_000
 
-class Resources(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+T = TypeVar("T")
+
+
+def _always_written(default: T) -> T:
+    """A default that msgspec does not omit. Release 0.5.0 writes these fields, and all nodes must
+    encode the same state as the same bytes."""
+    return msgspec.field(default_factory=lambda: default)
+
+
+class ContainerSupport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Whether a node runs containers, and whose."""
+
+    is_for: str  # one of CONTAINERS_FOR
+    architecture: str  # as images name it
+    why_not: str = ""  # why it can run none, with the fix
+
+    def refusal(self, architecture: str, *, is_admins: bool) -> str:
+        """Why the node does not run such an image; "" if it does."""
+        if self.is_for == "off":
+            return 'its node.toml sets containers = "off"; change that, and restart the node'
+        if self.why_not:
+            return self.why_not
+        if architecture != self.architecture:
+            return f"it runs images for {self.architecture}; build or pull one for linux/{self.architecture}"
+        if self.is_for == "admins" and not is_admins:
+            return (
+                "it runs only the images of current admins; let one run `idunno deploy`, "
+                'or set containers = "all" in its node.toml and restart it'
+            )
+        return ""
+
+
+class Resources(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Empty until the node has reported them."""
 
-    labels: tuple[str, ...] = ()
-    cpus: int = 0  # that models may use
-    memory_bytes: int = 0
-    devices: tuple[Device, ...] = ()
+    labels: tuple[str, ...] = _always_written(())
+    cpus: int = _always_written(0)  # that models may use
+    memory_bytes: int = _always_written(0)
+    devices: tuple[Device, ...] = _always_written(())
+    containers: ContainerSupport | None = None  # from state machine version 9 on
 
 
-class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """False if every node will do."""
 
-    labels: tuple[str, ...] = ()
-    device: str = CPU
+    labels: tuple[str, ...] = _always_written(())
+    device: str = _always_written(CPU)
+    container: str = ""  # its image's architecture; "": it has none. From state machine version 9 on
 
     @property
     def gpu(self) -> bool:
         return self.device == GPU
 
     def __bool__(self) -> bool:
-        return bool(self.labels) or self.gpu
+        return bool(self.labels) or self.gpu or bool(self.container)
 
     def __str__(self) -> str:
         parts = ["a GPU"] if self.gpu else []
+        if self.container:
+            parts.append(f"containers for {self.container}")
         if self.labels:
             parts.append(f"the label{'s' * (len(self.labels) > 1)} {', '.join(self.labels)}")
         return " and ".join(parts) or "nothing"
 
     def unmet(self, resources: Resources, gpu_bytes: int = 0) -> Needs:
-        """What the node lacks. `gpu_bytes` must fit into one of its devices."""
+        """The labels and the GPU that the node lacks. `gpu_bytes` must fit into one of its devices."""
         labels = tuple(label for label in self.labels if label not in resources.labels)
         has_gpu = any(device.memory_bytes >= gpu_bytes for device in resources.devices)
         return Needs(labels, CPU if has_gpu else self.device)
@@ -70,20 +109,26 @@ class StatedNeeds(msgspec.Struct, frozen=True, omit_defaults=True):
 
     require: tuple[str, ...] | None = None
     device: str = ""
+    container: str = ""  # as in Needs; it is never inherited
 
     @classmethod
-    def of(cls, require: str | Iterable[str] | None, device: str) -> StatedNeeds:
+    def of(cls, require: str | Iterable[str] | None, device: str, container: str = "") -> StatedNeeds:
         """Raises InvalidArgument."""
         if device not in ("", CPU, GPU):
             raise InvalidArgument(f"the device must be {CPU} or {GPU}, not {str(device)[:40]!r}")
-        return cls(None if require is None else checked_labels(require), device)
+        if container and not re.fullmatch(_WORD, container):
+            raise InvalidArgument(f"{container[:40]!r} is not an architecture: use an image for amd64 or arm64")
+        if container and device == GPU:
+            raise InvalidArgument("a container gets no GPU: deploy it with `--device cpu`")
+        return cls(None if require is None else checked_labels(require), device, container)
 
     def before(self, other: StatedNeeds) -> StatedNeeds:
-        return StatedNeeds(other.require if self.require is None else self.require, self.device or other.device)
+        require = other.require if self.require is None else self.require
+        return StatedNeeds(require, self.device or other.device, self.container or other.container)
 
     def resolved(self, inherited: Needs = ANY_NODE) -> Needs:
         labels = inherited.labels if self.require is None else self.require
-        return Needs(labels, self.device or inherited.device) or ANY_NODE
+        return Needs(labels, self.device or inherited.device, self.container) or ANY_NODE
 
 
 def checked_labels(given: str | Iterable[str]) -> tuple[str, ...]:

@@ -63,6 +63,7 @@ def run_spec(runtime: str, files: RunFiles, flags: RecordedFlags, config: ModelC
     secrets = tuple(dict.fromkeys([*flags.access.secret_names, *secrets_of_name]))
     variables = files.variables(config.env)
     own_variables = files.variables()
+    of_image = StatedNeeds(container=launch.container.architecture if launch.container else "")
     return RunSpec(
         runtime=runtime,
         launch=launch,
@@ -72,7 +73,7 @@ def run_spec(runtime: str, files: RunFiles, flags: RecordedFlags, config: ModelC
         variables={name: value for name, value in variables.items() if name not in secrets},
         secrets=secrets,
         ports=tuple(sorted({*flags.access.ports, *config.network})),
-        needs=flags.needs.before(toml.needs),
+        needs=of_image.before(flags.needs).before(toml.needs),
         counts=flags.counts.before(config.counts),
         processes=toml.processes,
         machine_version=max(toml.machine_version, VARIABLES_SINCE if own_variables else 0),

@@ -40,6 +40,7 @@ from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, UPSTRE
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
+from idunno.models.hosted.containers import CONTAINERS_SINCE
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.replication import REPLICATION_SINCE
@@ -205,7 +206,9 @@ class ModelCalls(Handlers):
         machine = self._cluster.machine
         serving = machine.registry.find(model)
         inherited = ANY_NODE if serving is None or serving.before == NEVER_SERVED else serving.needs
-        needs = StatedNeeds.of(stated.require, stated.device).resolved(inherited)
+        needs = StatedNeeds.of(stated.require, stated.device, stated.container).resolved(inherited)
+        if needs.container:
+            machine.roster.require_version(CONTAINERS_SINCE, "a container")
         if needs:
             machine.roster.require_version(NEEDS_SINCE, f"requiring {needs}")
         if needs.gpu:
