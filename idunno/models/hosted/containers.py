@@ -20,6 +20,9 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     port: int = 0  # of `--port`; 0: the runner finds it
     exposed: tuple[int, ...] = ()  # the TCP ports of EXPOSE
     port_variable: int = 0  # the image's own value of $PORT
+    # These two are for the client of the next deploy.
+    flags: tuple[tuple[str, ...], ...] = ()  # `--command`, `--port`, `--python` and `--apt`, with their values
+    fingerprint: str = ""  # of the sources and options that the version is made of
 
 
 def own_architecture() -> str:

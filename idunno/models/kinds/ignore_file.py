@@ -38,6 +38,10 @@ class IgnoreFile:
         """Whether a line asks to send this file by its whole name, and not by a pattern."""
         return self._spec is not None and any(line.strip() in (f"!{name}", f"!/{name}") for line in self._lines)
 
+    def ignores(self, name: str) -> bool:
+        """Whether a line leaves out this file or folder."""
+        return self._spec is not None and self._spec.match_file(name)
+
     def sends(self, name: str) -> bool | None:
         """Whether to send a file, or to enter a folder, whose name ends with "/". None: the default
         applies. So that `!data/` publishes no data/.env, a hidden name must be written out."""

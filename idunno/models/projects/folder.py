@@ -70,7 +70,7 @@ class Folder:
             why = IGNORE
         elif not (os.access(path, os.R_OK) and (slash or path.is_file()) and name.isprintable()):
             why = "unreadable"
-        elif not wanted and slash and _is_installed(path):
+        elif not wanted and slash and is_installed(path):
             why = "installed packages"
         else:
             why = "" if is_included(path, wanted) else HIDDEN
@@ -139,7 +139,7 @@ def parents(name: str) -> list[str]:
     return [joined(str(one)) for one in PurePosixPath(name).parents]
 
 
-def _is_installed(folder: Path) -> bool:
+def is_installed(folder: Path) -> bool:
     is_environment = any(os.path.exists(folder / sign) for sign in _OF_AN_ENVIRONMENT)
     return is_environment or folder.name in ("node_modules", "site-packages")
 

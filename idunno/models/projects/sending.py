@@ -131,16 +131,16 @@ def exposed(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
     names = [
         file.name for file in sent if file.path and file.name in folder.files and not folder.ignore.sends(file.name)
     ]
-    return [name for name in names if _is_credential(folder, name) or _has_password(folder, name)]
+    return [name for name in names if is_credential_file(folder, name) or has_password(folder, name)]
 
 
-def _is_credential(folder: Folder, name: str) -> bool:
+def is_credential_file(folder: Folder, name: str) -> bool:
     base = posixpath.basename(name)
     may_be_key = name.endswith((".pem", ".txt", *_CONFIGURATION)) or "." not in base
     return bool(_CREDENTIALS.fullmatch(base) or (may_be_key and _PRIVATE_KEY.search(folder.text(name))))
 
 
-def _has_password(folder: Folder, name: str) -> bool:
+def has_password(folder: Folder, name: str) -> bool:
     return name.endswith((".py", ".txt", *_CONFIGURATION)) and bool(_PASSWORD.search(folder.text(name)))
 
 
@@ -153,9 +153,9 @@ def _why_not(folder: Folder, name: str, is_named: bool, only_named: bool) -> str
             why = ""
         if why or only_named:
             return why or "not named by the app"
-        if not name.endswith(".py") and _has_password(folder, name):
+        if not name.endswith(".py") and has_password(folder, name):
             return CREDENTIALS
-    return CREDENTIALS if _is_credential(folder, name) else ""
+    return CREDENTIALS if is_credential_file(folder, name) else ""
 
 
 def summary(left_out: Mapping[str, str], sent: Collection[str]) -> Iterator[str]:

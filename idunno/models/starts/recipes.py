@@ -31,6 +31,10 @@ class Recipe:
     """The image or the platform's runtime that it runs on."""
     dockerfile: str = ""
     """The one that builds a service's image."""
+    name: str = ""
+    has_ports: bool = False
+    build_context: str | None = None
+    """These three are of a service of Compose."""
     build_target: str = ""
     build_arguments: dict[str, str] = field(default_factory=dict)
     build_steps: list[Words] = field(default_factory=list)

@@ -21,7 +21,7 @@ def recipes_in(source: str, text: str) -> list[Recipe]:
         return [Recipe(source, "platform", error=one_line(getattr(error, "problem", None) or type(error).__name__))]
     services = document.get("services")
     if isinstance(services, dict):
-        return [_of_compose(source, _mapping(one)) for one in list(services.values())[:SERVICES_MAX]]
+        return [_of_compose(source, _text(name), _mapping(one)) for name, one in list(services.items())[:SERVICES_MAX]]
     if isinstance(services, list):
         return [_of_render(source, _mapping(one)) for one in services[:SERVICES_MAX]]
     if "runtime" in document or "entrypoint" in document:
@@ -29,7 +29,7 @@ def recipes_in(source: str, text: str) -> list[Recipe]:
     return []
 
 
-def _of_compose(source: str, service: dict[Any, Any]) -> Recipe:
+def _of_compose(source: str, name: str, service: dict[Any, Any]) -> Recipe:
     recipe = Recipe(
         source,
         "service",
@@ -39,10 +39,13 @@ def _of_compose(source: str, service: dict[Any, Any]) -> Recipe:
         workdir=posixpath.join("/", _text(service.get("working_dir"))),
         env_files=[_text(_mapping(one).get("path", one)) for one in _items(service.get("env_file"))],
         companions=[_text(one) for one in _items(service.get("depends_on"))],
+        name=name,
+        has_ports=bool(service.get("ports") or service.get("expose")),
     )
     if build := service.get("build"):
         context = _text(_mapping(build).get("context", build))
         recipe.dockerfile = _beside(source, context, _text(_mapping(build).get("dockerfile", "Dockerfile")))
+        recipe.build_context = _beside(source, context)
         recipe.build_target = _text(_mapping(build).get("target"))
         recipe.build_arguments = _variables(_mapping(build).get("args"))
     else:
