@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Collection, Mapping
+from functools import partial
 
 from idunno.base.errors import (
     Conflict,
@@ -40,6 +41,7 @@ from idunno.sdfs.core.api import (
     COMMIT,
     DELETE,
     PUT_SMALL,
+    REUSE,
     Abort,
     Begin,
     BeginResponse,
@@ -60,6 +62,7 @@ from idunno.sdfs.node.attestation import Witness
 from idunno.sdfs.node.block_finder import Where
 from idunno.sdfs.node.file_queries import Views
 from idunno.sdfs.node.leader_orders import Orders
+from idunno.sdfs.node.private_files import reuse
 from idunno.sdfs.node.trash_and_retention import Keeping
 from idunno.sdfs.small.scrub import SmallScrubber
 from idunno.sdfs.small.store import SmallStore
@@ -103,6 +106,7 @@ class FileService:
         registrar.register(PUT_SMALL, self.put_small)
         registrar.register(ABORT, self.abort)
         registrar.register(DELETE, self.delete)
+        registrar.register(REUSE, partial(reuse, self._coordinator))
         self._views.register(registrar)
         self.leading.register(registrar)
         self.orders.register(registrar)
@@ -143,12 +147,14 @@ class FileService:
             raise PermissionDenied(f"put {put} belongs to {open_put.owner}")
 
     async def may_read(self, block: BlockId, user: Actor) -> None:
-        """Raises PermissionDenied when only other users' jobs, or nothing, refer to the block."""
-        if self._coordinator.machine.references.is_readable_by(block, user.name):
+        """Raises PermissionDenied when nothing that the user may read refers to the block."""
+        if permissions.may_read_block(block, user, self._coordinator.machine):
             return
         # The node that named the block may have applied more of the log than this one.
         machine = await self._coordinator.read(5.0)
-        if machine.references.is_readable_by(block, user.name):
+        if permissions.may_read_block(block, user, machine):
+            return
+        if user.role is Role.READER and block not in machine.references:  # a small content, or a deleted file's
             return
         # A client reads its own blocks back when a commit needs more copies of them. That is
         # allowed when the user sent the block through this node, or when no file has it: then
@@ -165,8 +171,10 @@ class FileService:
 
         Its name is not enough when files refer to the block that the actor may not read.
         """
-        references = self._coordinator.machine.references
-        return actor.role is Role.USER and block in references and not references.is_readable_by(block, actor.name)
+        machine = self._coordinator.machine
+        if actor.role is not Role.USER or block not in machine.references:
+            return False
+        return not permissions.may_read_block(block, actor, machine)
 
     async def locate(self, block: BlockId) -> list[NodeId]:
         return await self._where.locate(block)

@@ -34,8 +34,21 @@ class Submitted(NamedTuple):
 
 async def upload_files(client: Base, plan: VersionPlan, deadline: Deadline, listener: Listener) -> Upload:
     request_id = new_request()
-    files = await put_model(client, plan.request.model, request_id, plan.source.found, deadline, listener.sent)
-    return Upload(request_id, files)
+    model, found = plan.request.model, plan.source.found
+    if found.image is None:
+        return Upload(request_id, await put_model(client, model, request_id, found, deadline, listener.sent))
+
+    from idunno.client.serving.image_files import ImageUpload  # other deploys need no reader of archives
+
+    image = ImageUpload(client, model, request_id, found.image)
+    try:
+        image_files = await image.store(listener.inform, listener.sent)
+        deadline.renew_default()
+        files = await put_model(client, model, request_id, found, deadline, None)
+    except BaseException:
+        await image.discard()
+        raise
+    return Upload(request_id, [*files, *image_files])
 
 
 async def submit_version(

@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
@@ -63,6 +64,17 @@ def _put_small(machine: MachineState, command: c.PutSmall, caller: Caller) -> Pu
         made = e.VersionMade(command.name, done.version, (block,))
         machine.effects += (e.KeepSmall(block.block, command.content), made)
         _drop_earlier(machine, command.name)
+    return done
+
+
+def _link_file(machine: MachineState, command: c.LinkFile, caller: Caller) -> PutDone:
+    name = check_file_name(command.name, system=True)
+    if (current := machine.namespace.find(name)) is not None:
+        return PutDone(name, current.version, current.size, current.created_ms)
+    source = machine.namespace.latest(command.source)
+    done = machine.namespace.add(name, source.size, source.blocks, source.owner, "", machine.now_ms, small=False)
+    machine.references.add(source.blocks, only_reader(name, source.owner))
+    machine.emit(e.VersionMade(name, done.version, source.blocks))
     return done
 
 
@@ -135,6 +147,7 @@ HANDLERS: Final[Handlers] = {
     c.CommitPut: _commit_put,
     c.AbortPut: _abort_put,
     c.PutSmall: _put_small,
+    c.LinkFile: _link_file,
     c.DeleteFile: _delete_file,
     c.SetRetention: _set_retention,
     c.Expire: _expire,

@@ -45,7 +45,7 @@ from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.configs import ConfigTable
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
-from idunno.coordinator.state_machine.state.block_references import References, model_blocks
+from idunno.coordinator.state_machine.state.block_references import References
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
@@ -213,7 +213,7 @@ class ClusterStateMachine(MachineState):
             for record in entry.versions:
                 counted.add(stored_blocks(record))
         for model in self.registry.all_versions():
-            counted.add(model_blocks(model))
+            counted.add_version(model)
         for job in self.ledger.jobs():
             counted.add(() if job.input_small else held_input(job), job.client)
         return counted

@@ -10,12 +10,19 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.configs import ConfigRecord, ConfigTable
-from idunno.coordinator.state_machine.schema.names import ACCURACY, SCHEDULES, description_name, job_of, model_of
+from idunno.coordinator.state_machine.schema.names import (
+    ACCURACY,
+    SCHEDULES,
+    description_name,
+    is_private,
+    job_of,
+    model_of,
+)
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
-from idunno.coordinator.state_machine.state.block_references import References
+from idunno.coordinator.state_machine.state.block_references import Audience, PrivateTo, References
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -169,8 +176,10 @@ Handlers: TypeAlias = dict[type[Any], Callable[[MachineState, Any, Caller], msgs
 """Command handlers by command type."""
 
 
-def only_reader(name: str, owner: str) -> str | None:
+def only_reader(name: str, owner: str) -> Audience | None:
     """The only user that may read the file; None: everybody may."""
+    if is_private(name):
+        return PrivateTo(user=owner)
     return owner if job_of(name) is not None or name.startswith((ACCURACY, SCHEDULES)) else None
 
 

@@ -25,7 +25,6 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
-from idunno.coordinator.state_machine.state.block_references import model_blocks
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
 from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.wire.calls import Actor, Role
@@ -167,10 +166,10 @@ def _update_references(machine: MachineState, model: str, old: list[ModelRecord]
     now = machine.registry.versions(model)
     for record in now:
         if all(one.version != record.version for one in old):
-            machine.references.add(model_blocks(record))
+            machine.references.add_version(record)
     gone = [record for record in old if all(one.version != record.version for one in now)]
     for record in gone:
-        machine.references.remove(model_blocks(record))
+        machine.references.remove_version(record)
         machine.secrets.forget_version(record)
     kept = {file.name for record in now for file in record.files}
     for file in (file for record in gone for file in record.files):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.base.ids import ENDPOINT, NodeId, application_named, check_file_name
+from idunno.base.ids import ENDPOINT, BlockId, NodeId, application_named, check_file_name
 from idunno.coordinator.state_machine.ownership import creator, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands
@@ -20,12 +20,15 @@ from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import (
     ACCURACY,
+    PRIVATE_SINCE,
     SCHEDULES,
     SYSTEM,
     input_name,
     input_of,
+    is_private,
     job_of,
     model_of,
+    private_directory,
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
@@ -69,7 +72,9 @@ def check_new_name(command: c.Command, machine: ClusterStateMachine) -> None:
 
 def may_read(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
     """Whether `actor` may read that file. Everybody may read all files, but users may not read the
-    files of others' jobs, and only admins those about accuracy."""
+    files of others' jobs, only admins those about accuracy, and only owners private ones."""
+    if is_private(name) and machine.roster.machine_version >= PRIVATE_SINCE:
+        return _may_read_private(name, actor, machine)
     if name.startswith(ACCURACY) and machine.roster.machine_version >= 6:
         return actor.may(Role.ADMIN)
     if name.startswith(SCHEDULES) and machine.roster.machine_version >= 7:
@@ -84,9 +89,35 @@ def may_read(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
     return current is None or current.owner == actor.name
 
 
+def _may_read_private(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
+    """Until a version has the file, it is only its uploader's: another user may take the name."""
+    current = machine.namespace.find(name)
+    if current is None or current.owner == actor.name or actor.may(Role.ADMIN):
+        return True
+    return _owns_model(model_of(name) or "", actor, machine) and not machine.is_orphan(name)
+
+
+def may_read_block(block: BlockId, actor: Actor, machine: ClusterStateMachine) -> bool:
+    """Whether something that this user or reader may read refers to the block."""
+    references = machine.references
+    if references.is_readable_by(block, actor.name):
+        return True
+    private = references.private_references(block)
+    if actor.role is Role.READER and references.count(block) > sum(private.values()):
+        return True
+    return any(_owns_model(one.model, actor, machine) if one.model else one.user == actor.name for one in private)
+
+
+def _owns_model(model: str, actor: Actor, machine: ClusterStateMachine) -> bool:
+    record = machine.registry.find(model)
+    return record is not None and machine.shares.allows(actor, MODEL, model, record.owner)
+
+
 def check_read(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
     """Raises PermissionDenied unless `may_read`."""
     if not may_read(name, actor, machine):
+        if is_private(name):
+            raise PermissionDenied(f"only the owners of {model_of(name)} and admins may read {name[:200]}: ask one")
         if name.startswith(ACCURACY):
             raise PermissionDenied(f"only admins may read {name[:200]}; for a model's accuracy, see `idunno models`")
         if name.startswith(SCHEDULES):
@@ -153,6 +184,15 @@ def _check_put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: ClusterS
         return  # a retry gets its response, and changes nothing
     _check_system_name(command.name, actor, machine)
     _check_file(command.name, actor, machine, "choose another name")
+
+
+def _check_link(command: c.LinkFile, actor: Actor, machine: ClusterStateMachine) -> None:
+    _check_system_name(command.name, actor, machine)
+    _check_file(command.name, actor, machine, "choose another name")
+    source = machine.namespace.latest(command.source)
+    are_private = is_private(command.name) and is_private(command.source)
+    if not are_private or source.owner != actor.name or source.small:
+        raise PermissionDenied(f"{command.source[:200]} cannot be reused as {command.name[:200]}: put its content")
 
 
 def _check_end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: ClusterStateMachine) -> None:
@@ -240,6 +280,18 @@ def _check_model(
         _check_addresses(command, actor, machine)
     if isinstance(command, c.Deploy) and command.needs.gpu:
         check_gpu(command.files, actor, machine)
+    if isinstance(command, c.Deploy) and machine.roster.machine_version >= PRIVATE_SINCE:
+        _check_private_files(command, actor, machine)
+
+
+def _check_private_files(command: c.Deploy, actor: Actor, machine: ClusterStateMachine) -> None:
+    """A node trusts an image as it trusts the deployer, who must therefore have stored it."""
+    for file in command.files:
+        if not is_private(file.name):
+            continue
+        uploader = machine.namespace.version(file.name, file.version).owner
+        if uploader != actor.name or not file.name.startswith(private_directory(command.model)):
+            raise PermissionDenied(f"{file.name} is private, and belongs to another deploy: deploy your own copy")
 
 
 def check_gpu(files: Iterable[ModelFile], actor: Actor, machine: ClusterStateMachine) -> None:
@@ -348,6 +400,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.CommitPut: (Role.USER, _check_end_put),
     c.AbortPut: (Role.USER, _check_end_put),
     c.PutSmall: (Role.USER, _check_put),
+    c.LinkFile: (Role.USER, _check_link),
     c.DeleteFile: (Role.USER, _check_delete),
     c.Deploy: (Role.USER, _check_model),
     c.Undeploy: (Role.USER, _check_model),

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -28,6 +28,9 @@ from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.unknown import NoSingleModel, incomplete, refusal, unsupported
+
+if TYPE_CHECKING:
+    from idunno.models.images.archive import SavedImage
 
 GROUP: Final = "idunno.kinds"
 WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
@@ -80,6 +83,8 @@ class FoundModel:
     unused_env_file: Path | None = None
     app_commands: str = ""
     """The commands that would serve an app which this model ignores."""
+    image: SavedImage | None = None
+    """Of a version that runs in a container. It is stored beside `files`."""
 
     @property
     def local(self) -> list[ModelFile]:

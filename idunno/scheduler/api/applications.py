@@ -214,6 +214,8 @@ class StoredModel(msgspec.Struct, frozen=True):
     needs: Needs = ANY_NODE
     access: Access = NO_ACCESS
     replication: str = ""
+    # Such as an image's. They are not in `files`, because the names of their blocks are secret too.
+    private_files: list[FileVersion] = []
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

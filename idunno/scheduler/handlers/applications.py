@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.model_changes import check_undeploy
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import check_modes, variants
-from idunno.coordinator.state_machine.schema.names import tracking_name
+from idunno.coordinator.state_machine.schema.names import is_private, tracking_name
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, awaits_example, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
@@ -113,13 +113,16 @@ class ApplicationCalls:
             raise NotFound(f"model {model[:80]!r} has no version {version}; see `idunno models`")
         serving, kept = registry.get(model), sorted(registry.versions(model), key=lambda one: one.version)
         limits = record.workers_min, record.workers_max, sum(worker.state == "ready" for worker in record.workers)
+        public = [file for file in record.files if not is_private(file.name)]
+        private = [file for file in record.files if is_private(file.name)]
         return StoredModel(
             ModelSettings(
                 model, record.version, record.workers_wanted, record.batch_size, record.weight / 1e3, *limits
             ),
             record.owner,
-            [FileVersion(file.path, file.name, file.version) for file in record.files],
-            [[(block.block, block.size) for block in file.blocks] for file in record.files],
+            [FileVersion(file.path, file.name, file.version) for file in public],
+            [[(block.block, block.size) for block in file.blocks] for file in public],
+            private_files=[FileVersion(file.path, file.name, file.version) for file in private],
             versions=[one.version for one in kept],
             with_reference=[one.version for one in kept if one.reference],
             is_tracked=machine.namespace.find(tracking_name(model)) is not None,

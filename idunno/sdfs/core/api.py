@@ -113,6 +113,16 @@ class Abort(msgspec.Struct, frozen=True):
     reason: str
 
 
+class Reuse(msgspec.Struct, frozen=True):
+    """Make each of these private files from one of the caller's that has the same base name."""
+
+    names: list[str]
+
+
+class Reused(msgspec.Struct, frozen=True):
+    files: list[StoreRow]  # those that exist now; the caller puts the others
+
+
 # -- reading ---------------------------------------------------------------------------------------
 
 
@@ -384,6 +394,7 @@ WRITE_BLOCK: Final = Method("block.write", WriteBlock, WriteBlockResponse, Role.
 COMMIT: Final = Method("file.commit", Commit, PutResponse, Role.USER, known_by="put")
 PUT_SMALL: Final = Method("file.put-small", PutSmallFile, PutResponse, Role.USER, known_by="put")
 ABORT: Final = Method("file.abort", Abort, Empty, Role.USER, known_by="put")
+REUSE: Final = Method("file.reuse", Reuse, Reused, Role.USER, provisional=True)
 STAT: Final = Method("file.stat", Stat, StatResponse, Role.READER)
 READ_BLOCK: Final = Method("block.read", ReadBlock, Empty, Role.READER)
 LIST: Final = Method("file.ls", List, ListResponse, Role.READER)

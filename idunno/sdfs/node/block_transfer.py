@@ -260,7 +260,7 @@ class DataNode:
             raise InvalidArgument(
                 f"cannot read {request.length} bytes from {at} of a block, by {len(request.relay)} nodes"
             )
-        if call.actor.role is Role.USER:  # a node asks on behalf of its own client
+        if not call.actor.may(Role.ADMIN):  # a node asks on behalf of its own client
             await self._may_read(request.block, call.actor)
         if self._reads >= self._config.reads_max:
             raise Exhausted(

@@ -119,6 +119,14 @@ class Purge(Record, frozen=True, tag="purge"):
     entries: tuple[int, ...]
 
 
+class LinkFile(Record, frozen=True, tag="link-file"):
+    """Make a private file with the blocks of another one, which the same actor has stored. If the
+    name exists, this is a retry, and changes nothing."""
+
+    name: str
+    source: str
+
+
 class RemoveOrphan(Record, frozen=True, tag="remove-orphan"):
     """Remove a file below .idunno/ that was put for a job or a model, if this is still its version
     and that job or model does not hold it."""
@@ -428,6 +436,7 @@ Command: TypeAlias = (
     | RestoreTrash
     | Purge
     | RemoveOrphan
+    | LinkFile
     | dataset_commands.SubmitDataset
     | dataset_commands.PlanDataset
     | dataset_commands.CompleteSplit
@@ -479,6 +488,7 @@ SINCE: Final[dict[type[Any], int]] = {
     secret_commands.SetOutbox: 8,
     GrantPorts: 8,
     configs.SetConfig: 9,
+    LinkFile: 9,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is

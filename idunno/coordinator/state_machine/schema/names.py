@@ -17,6 +17,8 @@ ACCURACY: Final = f"{SYSTEM}accuracy/"
 may read them."""
 SCHEDULES: Final = f"{SYSTEM}schedules/"
 """Nodes write here from state machine version 7 on. Only admins may read these files."""
+PRIVATE_SINCE: Final = 9
+"""The state machine version that brought `private_directory`."""
 REQUEST_BYTES_MAX: Final = 128
 """The limit for a request or put id: four times a UUID, and short enough to be stored in every
 version."""
@@ -64,6 +66,16 @@ def model_directory(model: str) -> str:
     """The directory for the files that a client puts before it deploys the model. Each deploy has
     its own directory below it."""
     return f"{MODELS}{model}/"
+
+
+def private_directory(model: str) -> str:
+    """The directory for the files that only their uploader, the model's owners and admins may read,
+    such as the layers of an image. Each deploy has its own directory below it."""
+    return f"{model_directory(model)}private/"
+
+
+def is_private(name: str) -> bool:
+    return name.startswith(MODELS) and name.startswith(private_directory(model_of(name) or ""))
 
 
 def description_name(model: str) -> str:

@@ -164,6 +164,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.Expire: Done,
     commands.RestoreTrash: Restored,
     commands.Purge: Purged,
+    commands.LinkFile: PutDone,
     commands.RemoveOrphan: Done,
     team_commands.Transfer: Done,
     team_commands.Share: Done,

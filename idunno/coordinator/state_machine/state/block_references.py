@@ -7,17 +7,30 @@
 # Rule 3: A command costs a step for each block that it names itself, and nothing else.
 # Rule 4: If only files of jobs reference a block, only the clients of these jobs may read it
 #         (docs/concepts/roles.md). So the client is noted for each such reference.
+# Rule 5: References to private files are noted in the same way, as a PrivateTo.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple, TypeAlias
 
 from idunno.base.ids import BlockId
-from idunno.coordinator.state_machine.schema.records import Block, ModelRecord
+from idunno.coordinator.state_machine.schema.names import is_private
+from idunno.coordinator.state_machine.schema.records import Block, ModelFile, ModelRecord
 from idunno.coordinator.tables.in_slices import free
 
 _SIZE_BITS: Final = 24  # a block has at most 2**23 bytes
 _SIZE_MASK: Final = (1 << _SIZE_BITS) - 1
+
+
+class PrivateTo(NamedTuple):
+    """Who may read a private file's blocks: its uploader, or the owners of a model that has it."""
+
+    user: str = ""
+    model: str = ""
+
+
+Audience: TypeAlias = str | PrivateTo
+"""Whom a reference lets read a block. A string names a job's client, and admits readers too."""
 
 
 class References:
@@ -25,19 +38,18 @@ class References:
         # count << 24 | size: one small integer for each block, because there may be millions
         self._counts: dict[BlockId, int] = {}
         self._freed: dict[BlockId, None] = {}
-        # How often files of jobs reference the block, by client.
-        self._private: dict[BlockId, dict[str, int]] = {}
+        # How often files of jobs and private files reference the block.
+        self._private: dict[BlockId, dict[Audience, int]] = {}
 
-    def add(self, blocks: Iterable[Block], private_to: str | None = None) -> None:
-        """Count a reference to these blocks. `private_to`: the job's client, if a file of a job
-        references them."""
+    def add(self, blocks: Iterable[Block], private_to: Audience | None = None) -> None:
+        """Count a reference to these blocks. `private_to`: None if everybody may read them."""
         for block in blocks:
             self._counts[block.block] = self._counts.get(block.block, block.size & _SIZE_MASK) + (1 << _SIZE_BITS)
             if private_to is not None:
                 owners = self._private.setdefault(block.block, {})
                 owners[private_to] = owners.get(private_to, 0) + 1
 
-    def remove(self, blocks: Iterable[Block], private_to: str | None = None) -> None:
+    def remove(self, blocks: Iterable[Block], private_to: Audience | None = None) -> None:
         for block in blocks:
             if private_to is not None:
                 self._forget_private(block.block, private_to)
@@ -48,7 +60,15 @@ class References:
                 del self._counts[block.block]
                 self._freed[block.block] = None
 
-    def _forget_private(self, block: BlockId, owner: str) -> None:
+    def add_version(self, record: ModelRecord) -> None:
+        for file in record.files:
+            self.add(file.blocks, _audience_of(record, file))
+
+    def remove_version(self, record: ModelRecord) -> None:
+        for file in record.files:
+            self.remove(file.blocks, _audience_of(record, file))
+
+    def _forget_private(self, block: BlockId, owner: Audience) -> None:
         owners = self._private[block]
         owners[owner] -= 1
         if not owners[owner]:
@@ -66,6 +86,11 @@ class References:
         if owners is None or user in owners:
             return block in self._counts
         return self.count(block) > sum(owners.values())
+
+    def private_references(self, block: BlockId) -> dict[PrivateTo, int]:
+        """How often private files reference the block."""
+        counts = self._private.get(block, {})
+        return {audience: count for audience, count in counts.items() if isinstance(audience, PrivateTo)}
 
     def freed(self) -> tuple[BlockId, ...]:
         """The blocks that lost their last reference since the last call, in the order in which that
@@ -101,7 +126,5 @@ class References:
         return self._counts.get(block, 0) >> _SIZE_BITS
 
 
-def model_blocks(record: ModelRecord | None) -> Iterator[Block]:
-    """The blocks of a model's files."""
-    for file in record.files if record is not None else ():
-        yield from file.blocks
+def _audience_of(record: ModelRecord, file: ModelFile) -> Audience | None:
+    return PrivateTo(model=record.model) if is_private(file.name) else None

@@ -1,0 +1,1 @@
+"""Container images: their archives, and their files in a version."""

@@ -1,0 +1,136 @@
+"""Reads and verifies the archive of `docker save` or `podman save`, in bounded memory."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import platform
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Final, NamedTuple, cast
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.tasks import stop_if_cancelled
+from idunno.models.images.config import RunConfig, check_size, damaged
+from idunno.models.images.manifests import Listed, choose_image, digest_in
+from idunno.models.images.tar_files import Contents, Member, MemberReader, open_tar, reporting_damage
+
+PIECE_BYTES: Final = 1024 * 1024
+
+
+class Layer(NamedTuple):
+    """A layer in an archive. Layers sort by their position in it."""
+
+    member: Member
+    digest: str  # the SHA-256 of its uncompressed content, in hex
+
+
+@dataclass(frozen=True, slots=True)
+class SavedImage:
+    """An image in an archive, which must exist until the layers are stored."""
+
+    path: Path
+    id: str  # the SHA-256 of `config_bytes`, in hex
+    architecture: str
+    os: str
+    config: RunConfig = field(repr=False)
+    config_bytes: bytes = field(repr=False)
+    layers: tuple[Layer, ...]  # from the lowest up; a repeated one is listed once
+
+    @property
+    def size(self) -> int:
+        """The bytes of its layers in the archive, where they may be compressed."""
+        return sum(layer.member.size for layer in self.layers)
+
+
+def read_archive(path: Path, architecture: str = "") -> SavedImage:
+    """The image in the file, which is read to its end to verify it. `architecture` only chooses
+    among several platforms; by default it is this machine's. Raises InvalidArgument, OSError."""
+    own = "arm64" if platform.machine() in ("aarch64", "arm64") else "amd64"
+    with opened(path) as tar:
+        contents = Contents(tar)
+        image = choose_image(contents, architecture or own)
+        layers = _verified_layers(tar, contents, image)
+    config, image_id = image.config, hashlib.sha256(image.config_bytes).hexdigest()
+    run_config = config.config or RunConfig()
+    return SavedImage(path, image_id, config.architecture, config.os, run_config, image.config_bytes, layers)
+
+
+@contextmanager
+def opened(path: Path) -> Iterator[IO[bytes]]:
+    """As `open_tar`, with the file's name in each refusal."""
+    try:
+        with open_tar(path) as tar:
+            yield tar
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{path}: {error}") from None
+
+
+def layer_pieces(tar: IO[bytes], layer: Layer, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
+    """The uncompressed content. If it does not match the digest, InvalidArgument is raised in place
+    of its end, so a put of it is never committed."""
+    hasher = hashlib.sha256()
+    with reporting_damage(), _decompressed(tar, layer.member) as content:
+        while piece := _read(content, piece_bytes):
+            stop_if_cancelled()
+            hasher.update(piece)
+            yield piece
+    if hasher.hexdigest() != layer.digest:
+        raise damaged(f"layer {layer.digest[:12]} does not match its digest")
+
+
+def uncompressed_size(tar: IO[bytes], layer: Layer, others_bytes: int = 0) -> int:
+    """A compressed layer is read and verified for this. Raises InvalidArgument as soon as it
+    exceeds an image's limit, together with `others_bytes`."""
+    if not layer.member.compression:
+        check_size(others_bytes + layer.member.size)
+        return layer.member.size
+    size = 0
+    for piece in layer_pieces(tar, layer):
+        size += len(piece)
+        check_size(others_bytes + size)
+    return size
+
+
+def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple[Layer, ...]:
+    names = dict(zip(image.config.layers(), image.layers, strict=True))
+    layers = tuple(Layer(contents.member(name), digest) for digest, name in names.items())
+    for layer in layers:
+        if layer.member.compression not in ("", "gzip", "zstd"):
+            raise InvalidArgument(
+                f"a layer is compressed with {layer.member.compression}: load the image into Podman, and save it again"
+            )
+    size = 0
+    for layer in sorted(layers):
+        for piece in layer_pieces(tar, _as_saved(layer, names[layer.digest])):
+            size += len(piece)
+            check_size(size)
+    return layers
+
+
+def _as_saved(layer: Layer, name: str) -> Layer:
+    """The compressed bytes of a layer, if their digest is known. Decompressing takes several times
+    as long as hashing, and only a layer that the cluster lacks needs it."""
+    if layer.member.compression and (digest := digest_in(name)):
+        return Layer(layer.member._replace(compression=""), digest)
+    return layer
+
+
+def _decompressed(tar: IO[bytes], member: Member) -> IO[bytes]:
+    content = MemberReader(tar, member)
+    if member.compression == "zstd":
+        import pyarrow
+
+        return cast(IO[bytes], pyarrow.CompressedInputStream(pyarrow.PythonFile(content, "r"), "zstd"))
+    return cast(IO[bytes], gzip.GzipFile(fileobj=content, mode="rb") if member.compression else content)
+
+
+def _read(content: IO[bytes], size: int) -> bytes:
+    try:
+        return content.read(size)
+    except OSError as error:
+        if error.errno:  # the disk's error, not a decoder's
+            raise
+        raise damaged(str(error)) from None

@@ -1,0 +1,15 @@
+"""The paths of an image's configuration and layers among the files of a version."""
+
+from __future__ import annotations
+
+from typing import Final
+
+IMAGE_FOLDER: Final = ".idunno-image/"
+
+
+def config_path(image: str) -> str:
+    return f"{IMAGE_FOLDER}{image}.json"
+
+
+def layer_path(digest: str) -> str:
+    return f"{IMAGE_FOLDER}{digest}.tar"
