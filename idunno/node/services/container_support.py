@@ -1,0 +1,145 @@
+# Finds out whether this node can run containers, and keeps the roster informed.
+#
+# Rule 1: Podman is not started until a container is wanted. Until then, the static check counts.
+# Rule 2: A trial that has passed is not repeated, so a busy machine loses no running container.
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, ModelFailed
+from idunno.base.ids import check_label
+from idunno.base.tasks import Tasks, is_set_within, until_beat_s
+from idunno.coordinator.state_machine import fitting
+from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
+from idunno.models.hosted.needs import REASON_CHARACTERS_MAX, ContainerSupport, Needs, StatedNeeds
+from idunno.node.members.introduction import Introduction
+from idunno.node.system.context import NodeContext
+from idunno.scheduler.api.calls import CheckNeeds
+from idunno.scheduler.api.containers import CONTAINER_WORKERS, ContainerWorkers
+from idunno.wire.calls import Call, Empty, Method, Role, left_s
+
+log = logging.getLogger("idunno.node")
+
+TRY_CONTAINERS: Final = Method("node.try-containers", Empty, Empty, Role.NODE)
+CHECK_S: Final = 30.0
+"""How soon a node notices by itself that Podman was installed or repaired."""
+ASK_S: Final = 10.0
+"""How long a deploy waits for the nodes' trials, which take about a second."""
+READ_S: Final = 30.0
+
+
+class ContainerCheck:
+    """This node's support for containers. `setting`: `containers` of node.toml. `why_not`, which
+    blocks, and `trial` return a fault with its fix, or ""."""
+
+    def __init__(
+        self,
+        node: NodeContext,
+        introduction: Introduction,
+        setting: str,
+        why_not: Callable[[], str],
+        trial: Callable[[], Awaitable[str]],
+    ) -> None:
+        self._node, self._introduction, self._setting = node, introduction, setting
+        self._why_not, self._trial = why_not, trial
+        self._is_wanted = self._has_passed = False
+        self._tasks = Tasks()
+        self._checking: asyncio.Task[None] | None = None
+        self._support = ContainerSupport(setting, own_architecture())
+        node.server.register(TRY_CONTAINERS, self._on_try)
+        node.server.register(CONTAINER_WORKERS, self._on_workers)
+
+    async def start(self) -> None:
+        """Call this before the node's introduction, which then has the first result."""
+        await self._check()
+        if self._setting != "off":
+            self._tasks.begin(self._check_for_ever(), "checks of Podman")
+
+    async def stop(self) -> None:
+        await self._tasks.end()
+
+    async def admit(self, model: str, version: int) -> None:
+        """Raises ModelFailed unless this node may and can run the version's image."""
+        machine = self._node.machine
+        if machine.registry.version(model, version) is None:  # an assignment may be ahead of the log
+            await self._node.cluster.read(READ_S)
+        if (record := machine.registry.version(model, version)) is None:
+            raise ModelFailed(f"version {version} of {model} is gone: deploy it again")
+        await self._try()
+        if why := self._support.refusal(record.needs.container, is_admins=fitting.is_admins(machine.roster, record)):
+            raise ModelFailed(f"this node does not run the container: {why}")
+
+    async def _try(self) -> None:
+        self._is_wanted = True
+        await self._check()
+        await is_set_within(self._introduction.is_current, ASK_S)
+
+    async def _check_for_ever(self) -> None:
+        while True:
+            await asyncio.sleep(until_beat_s(CHECK_S))
+            await self._check()
+
+    async def _check(self) -> None:
+        """Callers share one check, which outlasts their deadlines."""
+        if self._checking is None or self._checking.done():
+            self._checking = self._tasks.begin(self._report(), "check of Podman")
+        await asyncio.shield(self._checking)
+
+    async def _report(self) -> None:
+        fault = "" if self._setting == "off" else await self._fault()
+        fault = " ".join(fault.split())
+        if len(fault) > REASON_CHARACTERS_MAX:  # the fix is at its end
+            half = REASON_CHARACTERS_MAX // 2 - 2
+            fault = f"{fault[:half]}...{fault[-half:]}"
+        self._support = replace(self._support, why_not=fault)
+        self._introduction.report_containers(self._support)
+
+    async def _fault(self) -> str:
+        if why := await asyncio.to_thread(self._why_not):
+            self._has_passed = False
+            return why
+        if self._has_passed or not self._is_wanted:
+            return ""
+        fault = await self._trial()
+        if fault and not self._support.why_not:
+            log.warning("this node cannot run containers", extra={"reason": fault})
+        self._has_passed = not fault
+        return fault
+
+    async def _on_try(self, call: Call[Empty]) -> Empty:
+        await self._try()
+        return Empty()
+
+    async def _on_workers(self, call: Call[CheckNeeds]) -> ContainerWorkers:
+        model, stated = check_label("model", call.request.model), call.request.needs
+        machine = await self._node.cluster.read(left_s(call))
+        machine.roster.require_version(CONTAINERS_SINCE, "a container")
+        needs = StatedNeeds.of(stated.require, stated.device, stated.container)
+        needs_now = needs.resolved(fitting.inherited_needs(machine.registry.find(model)))
+        # For a node that does not respond, its last report counts.
+        present = machine.roster.present_nodes()
+        await self._node.call_all(present, TRY_CONTAINERS, Empty(), timeout_s=min(ASK_S, left_s(call) / 2))
+        await self._node.cluster.read(left_s(call))
+        return self._workers(model, needs_now, by_admin=call.actor.may(Role.ADMIN))
+
+    def _workers(self, model: str, needs: Needs, *, by_admin: bool) -> ContainerWorkers:
+        """Raises Conflict."""
+        roster = self._node.machine.roster
+        reports = (roster.resources(node.node).containers for node in roster.nodes())
+        in_use = Counter(report.architecture for report in reports if report is not None)
+        architectures = [name for name, _ in in_use.most_common()] or [own_architecture()]
+        planned = [fitting.Planned(replace(needs, container=name), (), by_admin) for name in architectures]
+        counts: dict[str, int] = {}
+        for version in planned:
+            present = [node for node in fitting.nodes_for(roster, version) if node.presence == "present"]
+            if present:
+                counts[version.needs.container] = len(present)
+        if not counts:
+            raise Conflict(f"{model} is not deployed, because {fitting.why_none(roster, planned[0])}")
+        return ContainerWorkers(counts)
