@@ -14,8 +14,9 @@ BYTES_MAX: Final = 16 * 1024
 
 
 def append(folder: str, refusal: str) -> None:
-    """Raises OSError."""
-    with open(os.path.join(folder, FILE), "a", encoding="utf-8") as file:
+    """It follows no link, since a container's supervisor is not sandboxed. Raises OSError."""
+    descriptor = os.open(os.path.join(folder, FILE), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    with open(descriptor, "w", encoding="utf-8") as file:
         file.write(f"{refusal}\n")
 
 

@@ -10,8 +10,9 @@ class AppContainer(Protocol):
     """A container that ends with this process. Its output goes to this process's stderr. The
     methods block, and any thread may call them."""
 
-    def start(self, variables: Mapping[str, str], command: Sequence[str] = ()) -> None:
-        """Start it, once. `variables` override the image's. Raises ModelFailed."""
+    def start(self, variables: Mapping[str, str], command: Sequence[str] = (), own_ports: Sequence[int] = ()) -> None:
+        """Start it, once. `variables` override the image's. The app may listen at `own_ports`. At
+        other granted ports, its localhost leads to the machine's. Raises ModelFailed."""
 
     def listening(self) -> list[tuple[str, int]]:
         """The addresses at which its TCP servers can be reached now."""

@@ -106,6 +106,11 @@ def confine(
         drm=bool(devices),
         nvidia=is_nvidia,
     )
+    install_filter(program)
+
+
+def install_filter(program: bytes) -> None:
+    """Apply a seccomp filter to this thread, and to all that it starts. Raises OSError."""
     code = ctypes.create_string_buffer(program)
     _call("prctl", _PR_SET_SECCOMP, 2, struct.pack("HP", len(code) // 8, ctypes.addressof(code)), 0, 0)
 

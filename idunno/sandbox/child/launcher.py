@@ -14,7 +14,7 @@ import os
 import resource
 import site
 import sys
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 PACKAGES: Final = "IDUNNO_PACKAGES"
 """The variable with the folder of a process's environment, if it has one."""
@@ -55,6 +55,8 @@ class Plan(NamedTuple):
     """As in `confine`."""
     supervisor: int | None = None
     """The descriptor for `hand_over_connects`."""
+    container: tuple[Any, ...] = ()
+    """The ContainerPlan of a process with a container, in whose network it then is."""
 
 
 def launch() -> None:
@@ -73,6 +75,10 @@ def launch() -> None:
     from idunno.sandbox.child.confine import confine, hand_over_connects
 
     die_with(plan.parent)
+    if plan.container:
+        from idunno.sandbox.child import container
+
+        container.join(container.ContainerPlan(*plan.container))
     for name in SANDBOXED:
         _compile(os.path.join(package, name))
     if plan.is_confined:

@@ -73,11 +73,33 @@ def program(
     """The filter for the process `pid`. With `network` it may open TCP and UDP connections, or
     `only_tcp`. Else, with `listens`, it may listen on Unix sockets. `truncate`: Landlock restricts
     that call, so the filter need not refuse it. `drm`, `nvidia`: it may call these GPU drivers."""
+    sockets = _tcp_rules() if only_tcp else _socket_rules(network=network, listens=listens, nvidia=nvidia)
+    return _assembled(machine, sockets + _rules(pid, _DRM_IOCTLS * drm + _NVIDIA_IOCTLS * nvidia, truncate=truncate))
+
+
+def container_program(machine: str) -> bytes:
+    """The filter below Podman's own, which allows some calls that namespaces do not separate."""
+    rules = [
+        # AF_UNIX, AF_INET, AF_INET6 and AF_NETLINK. AF_VSOCK would reach a virtual machine's host.
+        (
+            f"{_SOCKET}, socketpair 53 199",
+            _only(0, (1, 2, 10, 16), otherwise=_ERROR | errno.EAFNOSUPPORT) + _return(_ALLOW),
+        ),
+        (
+            "add_key 248 217, request_key 249 218, keyctl 250 219, io_uring_setup 425 425",
+            _return(_ERROR | errno.ENOSYS),
+        ),
+        ("syslog 103 116", _return(_DENY)),
+        ("fallocate 285 47", _return(_ERROR | errno.EOPNOTSUPP)),
+    ]
+    return _assembled(machine, rules)
+
+
+def _assembled(machine: str, rules: list[tuple[str, Code]]) -> bytes:
     column, architecture = MACHINES[machine]
     code: Code = [(_LOAD, 0, 0, 4), (_EQUAL, 1, 0, architecture), *_return(_KILL), (_LOAD, 0, 0, 0)]
     code += [(_AT_LEAST, 0, 1, LAST_CALL + 1), *_return(_ERROR | errno.ENOSYS)]  # those of x32 as well
-    sockets = _tcp_rules() if only_tcp else _socket_rules(network=network, listens=listens, nvidia=nvidia)
-    for calls, body in sockets + _rules(pid, _DRM_IOCTLS * drm + _NVIDIA_IOCTLS * nvidia, truncate=truncate):
+    for calls, body in rules:
         for call in calls.split(","):
             if (number := int(call.split()[1 + column])) >= 0:
                 code += [(_EQUAL, 0, len(body), number), *body]

@@ -20,7 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.sandbox.host.name_relay import DNS_PORT, name_server_at, relay
+from idunno.sandbox.child.name_relay import DNS_PORT, name_server_at, relay
 
 log = logging.getLogger("idunno.worker")
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from idunno.base.tasks import until_beat_s
+from idunno.sandbox.child.container_usage import Usage
 from idunno.sandbox.host.folders import stored_bytes
 
 MEMORY_BYTES_PER_S: Final = 6 * 1024**3
@@ -26,6 +27,8 @@ DISK_RESERVE: Final = 1024**3
 """The free bytes that no process may take, because the node's log needs them."""
 DISK_QUOTA_MIN: Final = 16 * 1024**2
 """A process may always write this many bytes."""
+CONTAINER_THREADS_MAX: Final = 2_048
+"""Over all its processes. Podman has the same default."""
 PRINT_WINDOW_S: Final = 10.0
 PRINTED_BYTES_MAX: Final = 20_000_000
 PRINTED_LINES_MAX: Final = 200_000
@@ -63,12 +66,18 @@ class SizeLimit(str):
 
 
 async def exceeded_limit(
-    pid: int, folder: str, limits: Limits, exempt_bytes: Callable[[], int], own_limit: Callable[[], int]
+    pid: int,
+    folder: str,
+    limits: Limits,
+    exempt_bytes: Callable[[], int],
+    own_limit: Callable[[], int],
+    of_container: Callable[[], Usage],
 ) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting.
     `own_limit`: its model's, of memory. The node can bear a late check of that one."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
+    container = Usage()
     while True:
         try:
             before, (ticks, resident, threads) = ticks, _usage(pid)
@@ -78,19 +87,22 @@ async def exceeded_limit(
         except OSError:  # the node has no descriptor left now
             await asyncio.sleep(BUSY_S)
             continue
-        is_stale = is_stale or ticks != before
+        container_before, container = container, of_container()
+        resident += container.memory_bytes
+        has_worked = ticks != before or container != container_before
+        is_stale = is_stale or has_worked
         if is_stale and loop.time() >= disk_due_s:
             try:
                 in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder)
             except OSError as error:
                 return f"its folder cannot be measured: {error.strerror}"
-            stored -= exempt_bytes()
+            stored += container.stored_bytes - exempt_bytes()
             quota = min(limits.disk_bytes, max(DISK_QUOTA_MIN, stored + free - DISK_RESERVE))
             if stored > quota:
                 why = f"{limits.disk_setting} in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"
                 return SizeLimit(f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})")
             # A process that has just worked may still write megabytes before its next tick.
-            is_stale, disk_due_s = ticks != before, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)
+            is_stale, disk_due_s = has_worked, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)
         left = limits.memory_bytes - resident - in_files
         if left < 0:
             return SizeLimit(
@@ -101,7 +113,9 @@ async def exceeded_limit(
             return why
         if threads > limits.threads:
             return f"it started {threads} threads, and may have {limits.threads}"
-        pause_s = until_beat_s(IDLE_S) if ticks == before else BUSY_S
+        if container.threads > CONTAINER_THREADS_MAX:
+            return f"it started {container.threads} processes and threads, and may have {CONTAINER_THREADS_MAX}"
+        pause_s = BUSY_S if has_worked else until_beat_s(IDLE_S)
         await asyncio.sleep(max(POLL_MIN_S, min(pause_s, left / MEMORY_BYTES_PER_S)))
 
 

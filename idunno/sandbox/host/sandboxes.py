@@ -18,18 +18,23 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
+from idunno.ipc.spawn import HASH_SEED, INHERITED, MODEL_NICE, VARIABLES
 from idunno.models.hosted.devices import Gpu
 from idunno.sandbox.child import java, launcher
+from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.connect_calls import supervise_connects
 from idunno.sandbox.host.limits import Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
+
+if TYPE_CHECKING:
+    from idunno.sandbox.containers.podman import Podman
 
 log = logging.getLogger("idunno.worker")
 
@@ -63,6 +68,28 @@ class Pipes(asyncio.subprocess.SubprocessStreamProtocol):
         self.exited.set()
 
 
+class ContainerFiles:
+    """What the node holds for the container of one process."""
+
+    def __init__(self, podman: Podman) -> None:
+        self._podman, self._scratch = podman, podman.new_scratch()
+        self.usage = UsageFile()
+
+    def added_to(self, plan: launcher.Plan, image: str) -> launcher.Plan:
+        """The container gets the plan's ports, and the process gets the container's network."""
+        from idunno.sandbox.child.container import ContainerPlan  # it needs ctypes
+
+        ports = sorted(set(plan.ports))
+        container = ContainerPlan(
+            image, self._podman.images, self._scratch, plan.write, ports, self.usage.descriptor, MODEL_NICE
+        )
+        return plan._replace(container=container, network=True, ports=())
+
+    async def remove(self) -> None:
+        self.usage.close()
+        await self._podman.remove(self._scratch)
+
+
 class Sandbox:
     """One process and its folder. `close` it."""
 
@@ -74,8 +101,9 @@ class Sandbox:
         limits: Limits,
         path: Sequence[str] = (),
         guard: MemoryGuard | None = None,
+        container: ContainerFiles | None = None,
     ) -> None:
-        self.transport, self.pipes = transport, pipes
+        self.transport, self.pipes, self.container = transport, pipes, container
         self.path = path
         """The folders with its packages."""
         self.given, self.own = f"{folder}/given", f"{folder}/own"  # to read, and to write
@@ -99,7 +127,12 @@ class Sandbox:
 
     @property
     def memory_bytes(self) -> int:
-        return 0 if self.kill_reason or self.pipes.exited.is_set() else memory_of(self.transport.get_pid())
+        if self.kill_reason or self.pipes.exited.is_set():
+            return 0
+        return memory_of(self.transport.get_pid()) + self.container_usage().memory_bytes
+
+    def container_usage(self) -> Usage:
+        return Usage() if self.container is None else self.container.usage.read()
 
     async def exited(self) -> None:
         await self.pipes.exited.wait()
@@ -127,11 +160,15 @@ class Sandbox:
                 await inspect()
         finally:
             await asyncio.to_thread(_remove, self._folder)
+            if self.container is not None:
+                await self.container.remove()
 
     async def _enforce(self, limits: Limits) -> None:
         try:
             pid = self.transport.get_pid()
-            why = await exceeded_limit(pid, self.own, limits, lambda: self.copied_bytes, lambda: self.memory_limit)
+            why = await exceeded_limit(
+                pid, self.own, limits, lambda: self.copied_bytes, lambda: self.memory_limit, self.container_usage
+            )
             self.kill_for(why)
         except Exception:
             log.exception("limits of a process not watched")
@@ -182,6 +219,12 @@ class Sandboxes:
         self.unlimited = self.unconfined or why_any_port()
         """Why a process cannot be held to some TCP ports here; "" if it can."""
 
+    @cached_property
+    def podman(self) -> Podman:
+        from idunno.sandbox.containers.podman import Podman  # it would slow the node's start
+
+        return Podman(self.directory)
+
     async def remove_leftovers(self) -> None:
         """Remove the folders that a killed run of the node has left. They hold users' data."""
 
@@ -191,6 +234,7 @@ class Sandboxes:
                     _remove(str(left))
 
         await asyncio.to_thread(remove)
+        await self.podman.remove_leftovers()
 
     async def start(
         self,
@@ -204,6 +248,7 @@ class Sandboxes:
         ports: tuple[int, ...] = (),
         listens: bool = False,
         gpu: Gpu | None = None,
+        image: str = "",
         variables: Mapping[str, str] | None = None,
         limits: Limits | None = None,
     ) -> Sandbox:
@@ -211,7 +256,8 @@ class Sandboxes:
 
         `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
         node's. `read`: what else it may read. `listens`: it may listen on a Unix socket. `gpu`: the
-        one that it may use. `ports`: its `network` has only these, over TCP.
+        one that it may use. `ports`: its `network` has only these, over TCP. `image`: that of its
+        container.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"
@@ -242,7 +288,10 @@ class Sandboxes:
                 gpu_path=(*packages, *plan.path),
             )
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
-        supervisor = supervise_connects() if ports and self._is_confined else None
+        container = ContainerFiles(self.podman) if image else None
+        if container is not None:
+            plan, inherited = container.added_to(plan, image), (*inherited, container.usage.descriptor)
+        supervisor = supervise_connects() if plan.ports and self._is_confined else None
         if supervisor is not None:
             plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
         try:
@@ -262,13 +311,21 @@ class Sandboxes:
                 start_new_session=True,
             )
         except BaseException:
+            if container is not None:
+                await container.remove()
             await asyncio.to_thread(_remove, folder)
             raise
         finally:
             if supervisor is not None:
                 supervisor.close()
         return Sandbox(
-            folder, transport, pipes, limits, [environment] if environment else self._python.path, self._guard
+            folder,
+            transport,
+            pipes,
+            limits,
+            [environment] if environment else self._python.path,
+            self._guard,
+            container,
         )
 
 

@@ -14,7 +14,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.models.hosted.access import PORTS_VARIABLE, port_list
 from idunno.models.kinds import kind
-from idunno.sandbox.host.name_relay import DNS_PORT
+from idunno.sandbox.child.name_relay import DNS_PORT
 from idunno.sandbox.host.port_claims import GRANTED, PortClaimed, claimed
 from idunno.scheduler.core.common.messages import Assignment, NetworkFor
 from idunno.worker.core.process_spec import Network
@@ -56,7 +56,7 @@ class GrantedNetwork:
             raise ModelFailed(f"this node gives the model no network: {self._refusal}")
         certificates = self._certificates()
         read = [*READ, *certificates.values()]
-        if self._unlimited:
+        if self._unlimited and not assignment.needs.container:  # a container has only its relay
             yield Network(certificates | {PORTS_VARIABLE: port_list(ports)}, read)
             return
         with ExitStack() as claims:

@@ -5,9 +5,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from idunno.sandbox.child.container_usage import Usage
 
 MEASURE_MIN_S: Final = 0.2
 """Minimum compute time to measure. The kernel counts CPU time in hundredths of a second."""
@@ -17,8 +20,8 @@ class CpuUse:
     """Create it when the process has loaded its model. `counts_waits`: false for a web app, whose
     many threads wait for a core only to wait for the GIL."""
 
-    def __init__(self, pid: int, *, counts_waits: bool = True) -> None:
-        self._pid, self._counts_waits = pid, counts_waits
+    def __init__(self, pid: int, of_container: Callable[[], Usage] = Usage, *, counts_waits: bool = True) -> None:
+        self._pid, self._of_container, self._counts_waits = pid, of_container, counts_waits
         self._before_s = self._cpu_s()
         self._waited_before_s = self._waited_s()
         self.tasks_s = 0.0  # time spent on the agent's tasks since then
@@ -44,4 +47,4 @@ class CpuUse:
             fields = Path(f"/proc/{self._pid}/stat").read_bytes().rpartition(b")")[2].split()
         except OSError:  # it has just ended
             return 0.0
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") + self._of_container().cpu_s

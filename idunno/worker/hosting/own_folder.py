@@ -8,6 +8,7 @@ import asyncio
 import logging
 import os
 import stat
+import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -17,7 +18,7 @@ from idunno.ipc.control import WORKING_FOLDER
 from idunno.ipc.masking import Mask
 from idunno.models.hosted.changed_files import NAMES_SHOWN, REMEDY, is_data, listed
 from idunno.sandbox.host import folders
-from idunno.sandbox.host.sandboxes import Sandbox
+from idunno.sandbox.host.sandboxes import ContainerFiles, Sandbox
 from idunno.worker.hosting.shared_files import OUTPUT
 
 log = logging.getLogger("idunno.worker")
@@ -36,7 +37,10 @@ class Findings(NamedTuple):
 class OwnFolder:
     """The folder in which one process writes."""
 
-    def __init__(self, model: str, version: int, path: str, mask: Mask) -> None:
+    def __init__(
+        self, model: str, version: int, path: str, mask: Mask, container: ContainerFiles | None = None
+    ) -> None:
+        self._container = container
         self.model, self.version, self._path, self._mask = model, version, path, mask
         self._loaded_ns: int | None = None  # None: changes do not count
         self._one_scan = asyncio.Lock()  # the node has few threads
@@ -60,11 +64,16 @@ class OwnFolder:
 
     def _last_change_ns(self) -> int:
         """By the file system's clock, which lags the node's."""
+        if self._container is not None:  # the list of its changes lags even more
+            return time.time_ns()
         return max((found.st_ctime_ns for _, found in folders.entries(self._path)), default=0)
 
     def _changed(self) -> list[str]:
         if self._loaded_ns is None:
             return []
+        if self._container is not None:
+            paths = {path for time_ns, path in self._container.usage.read_changes() if time_ns > self._loaded_ns}
+            return sorted({self._masked(path.removesuffix(SQLITE_WAL)) for path in paths})[: NAMES_SHOWN + 1]
         names = set()
         for path, found in folders.entries(self._path):
             if not stat.S_ISREG(found.st_mode) or found.st_ctime_ns <= self._loaded_ns:
@@ -80,7 +89,9 @@ class OwnFolder:
     def _shown(self, name: str) -> str:
         """The path as the model's owner knows it."""
         first, _, rest = name.partition("/")
-        path = rest if first == WORKING_FOLDER else f"~/{name}"
+        return self._masked(rest if first == WORKING_FOLDER else f"~/{name}")
+
+    def _masked(self, path: str) -> str:
         return one_line(self._mask.text(path), characters_max=PATH_CHARACTERS_MAX)
 
 

@@ -149,6 +149,7 @@ class ChildFactory:
                 environment=spec.environment,
                 listens=spec.listens,
                 gpu=spec.gpu,
+                image=spec.image,
                 network=network is not None,
                 ports=network.ports if network else (),
                 read=network.read if network else (),
@@ -204,7 +205,7 @@ class ChildRunner:
 
     @property
     def memory_bytes(self) -> int:
-        return allocated_bytes(self.pid)
+        return allocated_bytes(self.pid) + self._sandbox.container_usage().memory_bytes
 
     @property
     def last_request_s(self) -> float:
@@ -246,7 +247,7 @@ class ChildRunner:
         self._sandbox.memory_limit = role.settings.memory_bytes
         if request.secret_values:
             self._stderr.mask = await asyncio.to_thread(Mask, request.secret_values)
-        own = OwnFolder(role.model, role.version, self._sandbox.own, self._stderr.mask)
+        own = OwnFolder(role.model, role.version, self._sandbox.own, self._stderr.mask, self._sandbox.container)
         if self.alive and kind(runtime).runs_code:
             self._channels.folders.add(own, self._sandbox, self._channels.log_of(role.model, role.version, self.pid))
         loaded = await self._call(replace(request, folder=folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
@@ -256,7 +257,8 @@ class ChildRunner:
             await self._reap()
             raise self._death_error()
         self._is_web = runtime == WEB
-        self._cpu_use, self._call_s = CpuUse(self.pid, counts_waits=not self._is_web), call_timeout_s(loaded.signature)
+        self._cpu_use = CpuUse(self.pid, self._sandbox.container_usage, counts_waits=not self._is_web)
+        self._call_s = call_timeout_s(loaded.signature)
         if role.is_private:
             self._lines.on_lines = None  # the rows of a replay or an example reach no log
             return loaded

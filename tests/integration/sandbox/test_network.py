@@ -16,8 +16,8 @@ import uvloop
 
 from idunno.models.hosted.access import Access
 from idunno.sandbox.child import confine
+from idunno.sandbox.child.name_relay import CONNECTION_S
 from idunno.sandbox.host.connect_calls import RELAYS_MAX
-from idunno.sandbox.host.name_relay import CONNECTION_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.granted_network import GrantedNetwork
 from tests.integration.sandbox import servers

@@ -29,28 +29,44 @@ RESPONSE_BYTES_MAX: Final = 65_535
 _RESPONSE_OR_OPCODE, _TRUNCATED = 0xF8, 0x02  # in the header's third byte
 
 
-def name_server_at(address: bytes) -> str:
-    """The machine's name server with this packed IP address; "" if it has none. Raises OSError."""
+def name_servers() -> list[str]:
+    """Those of the machine. Raises OSError."""
     text = RESOLV_CONF.read_text(encoding="ascii", errors="replace") if RESOLV_CONF.exists() else ""
     lines = [line.split() for line in text.splitlines()]
     servers = [words[1] for words in lines if len(words) > 1 and words[0] == "nameserver"]
-    for server in servers or ["127.0.0.1"]:  # glibc's default
+    return servers or ["127.0.0.1"]  # glibc's default
+
+
+def name_server_at(address: bytes) -> str:
+    """The machine's name server with this packed IP address; "" if it has none. Raises OSError."""
+    for server in name_servers():
         with suppress(ValueError):  # glibc skips such a line, too
             if ipaddress.ip_address(server).packed == address:
                 return server
     return ""
 
 
+def is_query(message: bytes) -> bool:
+    return HEADER_BYTES <= len(message) <= QUERY_BYTES_MAX and not message[2] & _RESPONSE_OR_OPCODE
+
+
+def as_datagram(response: bytes, query: bytes) -> bytes:
+    """The response, or one that tells the client to ask over TCP if it is too long for UDP."""
+    if len(response) <= QUERY_BYTES_MAX:
+        return response
+    return response[:2] + bytes([response[2] | _TRUNCATED, response[3]]) + query[4:]
+
+
 async def relay(connection: socket.socket, server: str, port: int = DNS_PORT) -> None:
     """Answer the queries on `connection`, which are framed as over TCP, and close it."""
-    reader, writer = await asyncio.open_unix_connection(sock=connection)
+    reader, writer = await asyncio.open_connection(sock=connection)
     try:
         async with asyncio.timeout(CONNECTION_S):
             for _ in range(QUERIES_MAX):
                 query = await _read_message(reader)
-                if not HEADER_BYTES <= len(query) <= QUERY_BYTES_MAX or query[2] & _RESPONSE_OR_OPCODE:
+                if not is_query(query):
                     return
-                if not (response := await _ask(query, server, port)):
+                if not (response := await ask(query, server, port)):
                     return
                 if writer.is_closing():
                     return
@@ -63,7 +79,7 @@ async def relay(connection: socket.socket, server: str, port: int = DNS_PORT) ->
         writer.transport.abort()  # `close` would wait for a process that does not read
 
 
-async def _ask(query: bytes, server: str, port: int) -> bytes:
+async def ask(query: bytes, server: str, port: int) -> bytes:
     """The first whole response, or else a truncated one. Empty: the server refuses both ways."""
     over_udp = asyncio.create_task(_over_udp(query, server, port))
     attempts = [over_udp]

@@ -1,0 +1,158 @@
+"""A runner's connection to the supervisor of its container (containers/supervisor.py).
+
+The supervisor first sends the namespaces to join. Then each message is a line of JSON:
+
+    runner      Start             the seconds within which to stop
+    supervisor         Started                                        the exit status
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import os
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import idunno
+from idunno.base.errors import ModelFailed
+from idunno.sandbox.child import namespaces
+from idunno.sandbox.child.container_usage import UsageFile
+
+KILLED: Final = 128 + signal.SIGKILL
+_LISTENING: Final = "0A"
+_WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+class ContainerPlan(NamedTuple):
+    """What the node decides about a container. The runner cannot change it."""
+
+    image: str
+    images: str  # the folder of the node's image store
+    scratch: str  # the folder for what the container writes
+    own: str  # the runner's folder
+    ports: Sequence[int]  # the granted ones
+    usage: int  # the descriptor of its UsageFile
+    nice: int
+
+
+class Start(NamedTuple):
+    """The arguments of `AppContainer.start`."""
+
+    variables: dict[str, str]
+    command: Sequence[str] = ()
+    own_ports: Sequence[int] = ()
+
+
+class Started(NamedTuple):
+    """The response to Start."""
+
+    error: str = ""
+    relayed: Sequence[int] = ()  # the ports in the container at which the relay listens
+
+
+class SupervisedContainer:
+    """The AppContainer (runner/interface/container.py) of a real process."""
+
+    def __init__(self, link: socket.socket, supervisor: subprocess.Popen[bytes], usage: UsageFile) -> None:
+        self._link, self._lines, self._supervisor, self._usage = link, link.makefile("rb"), supervisor, usage
+        self._relayed: Sequence[int] = ()
+        self._status: int | None = None
+        self._ended = threading.Event()
+
+    def start(self, variables: Mapping[str, str], command: Sequence[str] = (), own_ports: Sequence[int] = ()) -> None:
+        send(self._link, Start(dict(variables), list(command), list(own_ports)))
+        line = self._receive()
+        started = Started(*json.loads(line)) if line else Started("its supervisor has ended")
+        if started.error:
+            raise ModelFailed(f"the container did not start: {started.error}")
+        self._relayed = started.relayed
+        threading.Thread(target=self._await_end, name="end of the container", daemon=True).start()
+
+    def listening(self) -> list[tuple[str, int]]:
+        addresses = dict.fromkeys([*_listeners("tcp"), *_listeners("tcp6")])
+        return [(host, port) for host, port in addresses if port not in self._relayed]
+
+    def cpu_s(self) -> float:
+        return self._usage.read().cpu_s
+
+    def wait(self, timeout_s: float | None = None) -> int | None:
+        self._ended.wait(timeout_s)
+        return self._status
+
+    def stop(self, timeout_s: float) -> None:
+        send(self._link, timeout_s)
+        self.wait(timeout_s)
+
+    def _await_end(self) -> None:
+        self._status = int(self._receive() or KILLED)  # a container dies with its supervisor
+        self._ended.set()
+
+    def _receive(self) -> bytes:
+        try:
+            return self._lines.readline()
+        except ConnectionError:
+            return b""
+
+
+_current: SupervisedContainer | None = None
+
+
+def current() -> SupervisedContainer:
+    """The container of this process. Raises ModelFailed."""
+    if _current is None:
+        raise ModelFailed("this version is a container, but its process was given no image: deploy it to a cluster")
+    return _current
+
+
+def join(plan: ContainerPlan) -> None:
+    """Start the supervisor, and move this process into the container's network. Call it before
+    `confine`, and before any thread."""
+    global _current
+    ours, theirs = socket.socketpair()
+    with theirs:
+        command = helper_command("supervisor", json.dumps(plan))
+        supervisor = subprocess.Popen(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, pass_fds=[plan.usage])
+    _, descriptors, _, _ = socket.recv_fds(ours, 1, 2)
+    if not descriptors:
+        raise SystemExit(supervisor.wait() or 1)  # it has printed why
+    for descriptor in descriptors:
+        namespaces.enter(descriptor)
+        os.close(descriptor)
+    _current = SupervisedContainer(ours, supervisor, UsageFile(plan.usage))
+
+
+def send(link: socket.socket, message: object) -> None:
+    with suppress(ConnectionError):  # the next read shows that the other side has ended
+        link.sendall(json.dumps(message).encode() + b"\n")
+
+
+def helper_command(module: str, *arguments: str) -> list[str]:
+    """The command that calls `main` of a module in containers/, with only the standard library."""
+    root = os.path.dirname(os.path.dirname(os.path.abspath(idunno.__file__)))
+    code = f"import sys; sys.path.append(sys.argv[1]); from idunno.sandbox.containers.{module} import main; main(*sys.argv[2:])"
+    return [sys.executable, "-I", "-S", "-c", code, root, *arguments]
+
+
+def _listeners(table: str) -> Iterator[tuple[str, int]]:
+    with suppress(FileNotFoundError), open(f"/proc/self/net/{table}", encoding="ascii") as rows:  # IPv6 may be off
+        for row in rows:
+            _, local, _, state, *_ = row.split()
+            if state == _LISTENING:
+                host, port = local.split(":")
+                yield _reachable(host), int(port, 16)
+
+
+def _reachable(host: str) -> str:
+    """The kernel prints an address as 32-bit numbers in the CPU's byte order."""
+    words = [int(host[at : at + 8], 16) for at in range(0, len(host), 8)]
+    address = ipaddress.ip_address(struct.pack(f"={len(words)}I", *words))
+    text = str(getattr(address, "ipv4_mapped", None) or address)
+    return _WILDCARDS.get(text, text)

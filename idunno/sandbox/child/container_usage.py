@@ -1,0 +1,57 @@
+"""What a container uses. Its supervisor writes that into a memory file, for node and runner."""
+
+from __future__ import annotations
+
+import os
+import struct
+from typing import Final, NamedTuple
+
+_FIGURES: Final = struct.Struct("dqqq")
+_CHANGE: Final = struct.Struct("q200s")
+CHANGES_MAX: Final = 16
+
+
+class Usage(NamedTuple):
+    """The sums over a container's processes."""
+
+    cpu_s: float = 0.0
+    memory_bytes: int = 0
+    threads: int = 0
+    stored_bytes: int = 0
+
+
+class Change(NamedTuple):
+    """A file that a container has written."""
+
+    time_ns: int
+    path: str
+
+
+class UsageFile:
+    """The memory file. It reads as zeros before the first write, and after `close`."""
+
+    def __init__(self, descriptor: int | None = None) -> None:
+        self.descriptor = os.memfd_create("container usage") if descriptor is None else descriptor
+
+    def write(self, usage: Usage) -> None:
+        os.pwrite(self.descriptor, _FIGURES.pack(*usage), 0)
+
+    def read(self) -> Usage:
+        return Usage(*_FIGURES.unpack(self._read(_FIGURES.size, 0)))
+
+    def write_changes(self, changes: list[Change]) -> None:
+        content = b"".join(_CHANGE.pack(time_ns, os.fsencode(path)) for time_ns, path in changes)
+        os.pwrite(self.descriptor, content.ljust(CHANGES_MAX * _CHANGE.size, b"\0"), _FIGURES.size)
+
+    def read_changes(self) -> list[Change]:
+        """The latest ones, without logs and caches."""
+        rows = _CHANGE.iter_unpack(self._read(CHANGES_MAX * _CHANGE.size, _FIGURES.size))
+        return [Change(time_ns, path.rstrip(b"\0").decode(errors="replace")) for time_ns, path in rows if time_ns]
+
+    def close(self) -> None:
+        descriptor, self.descriptor = self.descriptor, -1
+        os.close(descriptor)
+
+    def _read(self, size: int, offset: int) -> bytes:
+        content = os.pread(self.descriptor, size, offset) if self.descriptor >= 0 else b""
+        return content.ljust(size, b"\0")

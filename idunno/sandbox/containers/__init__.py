@@ -1,0 +1,1 @@
+"""Runs Podman for a node (decision 91)."""

@@ -1,0 +1,64 @@
+"""The process that does one job for podman.py. Each needs the rights over subordinate ids."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import Final
+
+from idunno.ipc.parent import die_with
+from idunno.sandbox.containers import creation
+from idunno.sandbox.containers.configuration import Storage, error_in
+from idunno.sandbox.containers.enclosure import GIVEN, IMAGES, TEMPORARY, Enclosure, Mount
+from idunno.sandbox.containers.network import Network
+from idunno.sandbox.containers.users import Users, new_users
+
+REMOVALS_MAX: Final = 3
+"""A killed container may still create a file while its folder is removed."""
+_EMPTY_TAR: Final = bytes(1024)
+_PROGRAMS: Final = ("/usr", "/bin", "/lib", "/lib64")
+
+
+def _run(users: Users, scratch: str, images: str, given: str, *arguments: str) -> None:
+    """Podman copies layers to its temporary folder, so that is on the disk if any are given."""
+    mounts = [Mount(images, IMAGES, is_writable=True)]
+    if given:
+        mounts += [Mount(given, GIVEN), Mount(scratch, TEMPORARY, is_writable=True)]
+    with Enclosure(users, mounts, Storage(IMAGES)) as enclosure:
+        sys.stdout.write(enclosure.podman(*arguments))
+
+
+def _trial(users: Users, scratch: str) -> None:
+    """Run the machine's own `true` in an empty image."""
+    with creation.enclosure_for(users, scratch) as enclosure:
+        Network(enclosure.namespace("net"))
+        enclosure.podman("import", "--quiet", "-", "localhost/empty", given=_EMPTY_TAR)
+        options = creation.run_options(enclosure, {}, ["/bin/true"], has_ports=False)
+        programs = [f"--volume={folder}:{folder}:ro" for folder in _PROGRAMS if os.path.isdir(folder)]
+        enclosure.podman("run", "--log-driver=passthrough", *options, *programs, "localhost/empty")
+
+
+def _remove(folder: str) -> None:
+    for _ in range(REMOVALS_MAX):
+        done = subprocess.run(["rm", "-rf", "--", folder], capture_output=True, check=False)
+        if not done.returncode:
+            return
+    raise OSError(error_in(done.stderr))
+
+
+_JOBS: Final[dict[str, Callable[..., None]]] = {"run": _run, "trial": _trial, "remove": lambda users, scratch: None}
+
+
+def main(parent: str, job: str, scratch: str, *arguments: str) -> None:
+    """Every job ends with the removal of `scratch`."""
+    try:
+        users = new_users()
+        die_with(int(parent))
+        try:
+            _JOBS[job](users, scratch, *arguments)
+        finally:
+            _remove(scratch)
+    except OSError as error:
+        sys.exit(str(error))

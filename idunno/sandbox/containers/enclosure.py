@@ -1,0 +1,129 @@
+"""The namespaces in which Podman runs. All in them ends with the process that has made them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NamedTuple, Self
+
+from idunno.sandbox.child import namespaces, system_calls
+from idunno.sandbox.child.confine import install_filter
+from idunno.sandbox.containers import configuration
+from idunno.sandbox.containers.users import WAIT, Users, await_pid
+
+HOME: Final = "/run/idunno"
+"""Podman's home in the enclosure. It is in memory, except for the folders mounted below it."""
+IMAGES: Final = f"{HOME}/images"
+GIVEN: Final = f"{HOME}/given"
+TEMPORARY: Final = f"{HOME}/tmp"
+_TMPFS: Final = "size=64m,mode=755"
+_NAMESPACES: Final = {"user": "user", "mount": "mnt", "net": "net", "ipc": "ipc", "pid": "pid_for_children"}
+_ROOTLESS: Final = {
+    "_CONTAINERS_USERNS_CONFIGURED": "done",
+    "_CONTAINERS_ROOTLESS_UID": "65534",
+    "_CONTAINERS_ROOTLESS_GID": "65534",
+}
+"""As `podman unshare` sets them. Podman then creates no user namespace, and needs no cgroups."""
+
+
+class Mount(NamedTuple):
+    """A folder of the node in the enclosure. A writable one is created, and belongs to its root."""
+
+    source: str
+    target: str
+    is_writable: bool = False
+
+
+class Enclosure:
+    """New mount, PID, IPC and network namespaces of these users. Create it before any thread. It
+    also restricts the system calls of this process, which Podman inherits. Raises OSError."""
+
+    def __init__(self, users: Users, mounts: Sequence[Mount], storage: configuration.Storage) -> None:
+        self.users = users
+        self._variables = configuration.variables(HOME) | _ROOTLESS | {"TMPDIR": TEMPORARY}
+        os.umask(0o022)
+        install_filter(system_calls.container_program(os.uname().machine))
+        for mount in mounts:
+            if mount.is_writable:
+                os.makedirs(os.path.dirname(mount.source), 0o700, exist_ok=True)
+                os.makedirs(mount.source, 0o700, exist_ok=True)
+                os.chown(mount.source, users.root_id, users.root_id)
+        self._process = subprocess.Popen(
+            ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--ipc", *WAIT],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            env=self._variables,
+            preexec_fn=lambda: _prepare(users, mounts, storage),
+        )
+        await_pid(self._process)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        """Returns when all its processes have ended."""
+        self._process.communicate()
+
+    def path(self, inside: str) -> Path:
+        """Where this process finds a file of the enclosure."""
+        return Path(f"/proc/{self._process.pid}/root{inside}")
+
+    def write(self, inside: str, text: str) -> None:
+        """Create a file that belongs to the enclosure's root."""
+        with self.path(inside).open("x", encoding="utf-8") as file:
+            file.write(text)
+            os.fchown(file.fileno(), self.users.root_id, self.users.root_id)
+
+    def namespace(self, kind: str) -> str:
+        return f"/proc/{self._process.pid}/ns/{_NAMESPACES[kind]}"
+
+    def podman(self, *arguments: str, given: bytes = b"") -> str:
+        """Run Podman with this input, and return its output. Raises OSError."""
+        done = subprocess.run(
+            self._command(arguments), input=given, capture_output=True, env=self._variables, check=False
+        )
+        if done.returncode:
+            raise OSError(f"podman {arguments[0]}: {configuration.error_in(done.stderr)}")
+        return done.stdout.decode(errors="replace")
+
+    def begin_podman(self, *arguments: str, output: int) -> subprocess.Popen[bytes]:
+        command = self._command(arguments)
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=self._variables)
+
+    def _command(self, arguments: Sequence[str]) -> list[str]:
+        entered = [f"--{kind}={self.namespace(kind)}" for kind in _NAMESPACES]
+        return ["nsenter", *entered, "podman", "--log-level=error", *arguments]
+
+
+def _prepare(users: Users, mounts: Sequence[Mount], storage: configuration.Storage) -> None:
+    """Runs in the new process, before its program."""
+    try:
+        _mount(users.root_id, mounts, storage)
+        namespaces.enter(users.descriptor)
+        # A container could otherwise mount file systems, and reach much more of the kernel.
+        Path("/proc/sys/user/max_user_namespaces").write_text("0")
+        os.chdir("/")
+        os.setgroups([])
+        os.setgid(0)
+        os.setuid(0)
+    except OSError as error:  # subprocess would drop its text
+        os.write(2, str(error).encode())
+        os._exit(1)
+
+
+def _mount(root_id: int, mounts: Sequence[Mount], storage: configuration.Storage) -> None:
+    namespaces.create(namespaces.MOUNTS)
+    namespaces.keep_mounts_private()
+    sources = [os.open(mount.source, os.O_PATH) for mount in mounts]  # the next mounts may hide them
+    for folder in ("/run", "/dev/shm"):
+        namespaces.mount_tmpfs(folder, f"{_TMPFS},uid={root_id},gid={root_id}")
+    for folder in (TEMPORARY, *(mount.target for mount in mounts)):
+        os.makedirs(folder, exist_ok=True)
+    configuration.write(Path(HOME), HOME, storage)
+    for path in Path("/run").rglob("*"):
+        os.chown(path, root_id, root_id)
+    for source, mount in zip(sources, mounts, strict=True):
+        namespaces.bind(f"/proc/self/fd/{source}", mount.target, is_writable=mount.is_writable)

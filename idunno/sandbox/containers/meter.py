@@ -1,0 +1,137 @@
+"""Measures all processes and files of a container."""
+
+from __future__ import annotations
+
+import heapq
+import os
+import stat
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+from idunno.models.hosted.changed_files import is_data
+from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
+
+INTERVAL_S: Final = 0.1
+FILES_INTERVAL_S: Final = 0.5
+FILES_PAUSE_MAX_S: Final = 3.0
+PAUSE_FACTOR: Final = 100
+"""A slow measurement is repeated after this multiple of its CPU time."""
+GROWTH_BYTES: Final = 16 * 1024**2
+"""After so much growth, shared pages are counted again at once: a fork only looks like growth."""
+ENTRY_BYTES: Final = 4 * 1024
+"""Charged for each file besides its content, so that the disk limit also bounds their number."""
+_RESIDENT: Final = (b"RssAnon", b"RssShmem", b"VmSwap")
+_PROPORTIONAL: Final = (b"Pss_Anon", b"Pss_Shmem", b"SwapPss")
+_ENDING: Final = (FileNotFoundError, ProcessLookupError)
+
+T = TypeVar("T")
+
+
+class Meter:
+    """The writer of a container's UsageFile. `processes`: the /proc of its enclosure. `scratch`:
+    the folder with the container's own layer."""
+
+    def __init__(self, processes: Path, scratch: str, file: UsageFile) -> None:
+        self._processes, self._scratch, self._file = processes, Path(scratch), file
+        self._cpu_ticks = self._last_ticks = 0
+        self._stored_bytes = self._memory_file_bytes = 0
+        self._shared_bytes = self._resident_then = 0
+        self._shared_due_s = 0.0
+
+    def watch_processes(self) -> None:
+        """Never returns."""
+        memory = 0
+        while True:
+            counts = self._of_each(_ticks_and_threads)
+            ticks, threads = sum(ticks for ticks, _ in counts), sum(threads for _, threads in counts)
+            if ticks != self._last_ticks or not memory:
+                memory = self._memory_bytes()
+            self._cpu_ticks += max(0, ticks - self._last_ticks)  # a process may take its time along
+            self._last_ticks = ticks
+            cpu_s = self._cpu_ticks / os.sysconf("SC_CLK_TCK")
+            self._file.write(Usage(cpu_s, memory + self._memory_file_bytes, threads, self._stored_bytes))
+            time.sleep(INTERVAL_S)
+
+    def watch_files(self) -> None:
+        """Never returns."""
+        while True:
+            before_s = time.thread_time()
+            self._measure_files()
+            pause_s = (time.thread_time() - before_s) * PAUSE_FACTOR
+            time.sleep(min(FILES_PAUSE_MAX_S, max(FILES_INTERVAL_S, pause_s)))
+
+    def _memory_bytes(self) -> int:
+        """Pages that forked workers share count once."""
+        resident = sum(self._of_each(lambda process: _bytes_in(process, "status", _RESIDENT)))
+        if abs(resident - self._resident_then) > GROWTH_BYTES or time.monotonic() > self._shared_due_s:
+            before_s = time.thread_time()
+            proportional = sum(self._of_each(lambda process: _bytes_in(process, "smaps_rollup", _PROPORTIONAL)))
+            self._shared_bytes, self._resident_then = max(0, resident - proportional), resident
+            self._shared_due_s = time.monotonic() + max(1.0, (time.thread_time() - before_s) * PAUSE_FACTOR)
+        return max(0, resident - self._shared_bytes)
+
+    def _measure_files(self) -> None:
+        unlinked = {key: size for files in self._of_each(_unlinked_files) for key, size in files.items()}
+        self._memory_file_bytes = sum(size for (is_memory, _), size in unlinked.items() if is_memory)
+        stored = sum(unlinked.values()) - self._memory_file_bytes
+        latest = [Change(0, "")] * CHANGES_MAX
+        for path, found in self._written():
+            stored += found.st_blocks * 512 + ENTRY_BYTES
+            if found.st_ctime_ns > latest[0].time_ns and _has_data(path, found):
+                heapq.heapreplace(latest, Change(found.st_ctime_ns, path))
+        self._stored_bytes = stored
+        self._file.write_changes(latest)
+
+    def _written(self) -> Iterator[tuple[str, os.stat_result]]:
+        """By their paths in the container. `fwalk` follows no link that replaces a folder."""
+        for layer in map(str, self._scratch.glob("*/diff")):
+            for folder, folders, files, descriptor in os.fwalk(layer):
+                for name in (*folders, *files):
+                    with suppress(FileNotFoundError):
+                        yield f"{folder.removeprefix(layer)}/{name}", os.lstat(name, dir_fd=descriptor)
+
+    def _of_each(self, measure: Callable[[str], T]) -> list[T]:
+        results = []
+        for name in os.listdir(self._processes):
+            if name.isdigit():
+                with suppress(*_ENDING, PermissionError):  # the last one during an exec or exit
+                    results.append(measure(f"{self._processes}/{name}"))
+        return results
+
+
+def _has_data(path: str, found: os.stat_result) -> bool:
+    return stat.S_ISREG(found.st_mode) and found.st_size > 0 and not path.startswith("/run/") and is_data(path)
+
+
+def _ticks_and_threads(process: str) -> tuple[int, int]:
+    """The ticks include those of the children that have ended."""
+    with open(f"{process}/stat", "rb", buffering=0) as file:
+        fields = file.read(4096).rpartition(b")")[2].split()
+    return sum(map(int, fields[11:15])), int(fields[17])
+
+
+def _bytes_in(process: str, table: str, names: tuple[bytes, ...]) -> int:
+    with open(f"{_living_thread(process)}/{table}", "rb") as file:
+        return 1024 * sum(int(line.split()[1]) for line in file if line.startswith(names))
+
+
+def _living_thread(process: str) -> str:
+    """A process whose first thread has ended shows its memory and files only in the others."""
+    if os.path.exists(f"{process}/root"):
+        return process
+    return f"{process}/task/{max(os.listdir(f'{process}/task'), key=int, default='')}"
+
+
+def _unlinked_files(process: str) -> dict[tuple[bool, int], int]:
+    """The size of each open file without a name, by whether it is in memory, and its inode."""
+    sizes, descriptors = {}, f"{_living_thread(process)}/fd"
+    for descriptor in os.listdir(descriptors):
+        with suppress(*_ENDING):
+            name = os.readlink(f"{descriptors}/{descriptor}")
+            if name.endswith(" (deleted)"):
+                found = os.stat(f"{descriptors}/{descriptor}")
+                sizes[name.startswith("/memfd:"), found.st_ino] = found.st_blocks * 512
+    return sizes

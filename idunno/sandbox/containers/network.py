@@ -1,0 +1,93 @@
+"""A container's network.
+
+Its default route leads to a second namespace, the *outside*, which has every address and no way
+on. A socket stays in the namespace in which it was made, so the relay listens there, and connects
+in the machine's network. An app can thus serve at a port that it was also granted.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, TypeVar
+
+from idunno.sandbox.child import namespaces
+from idunno.sandbox.containers import netlink
+
+GATEWAY: Final = "169.254.77.1"
+"""The container's name server. At granted ports, it stands for the machine's loopback."""
+ADDRESS: Final = "169.254.77.2"
+PREFIX_BITS: Final = 30
+INTERFACE: Final = "eth0"
+HOST_NAME: Final = "container"
+DNS_PORT: Final = 53
+
+T = TypeVar("T")
+
+
+class Network:
+    """Both namespaces. `path`: that of the container's. Raises OSError."""
+
+    def __init__(self, path: str) -> None:
+        self.inside = os.open(path, os.O_RDONLY)
+        self.outside = _within(self.inside, self._make_outside)
+        _within(self.inside, _configure_inside)
+
+    def listeners(self, namespace: int, ports: Sequence[int]) -> list[socket.socket]:
+        return _within(namespace, lambda: [socket.create_server(("0.0.0.0", port), backlog=1024) for port in ports])
+
+    def name_server(self) -> socket.socket:
+        server = _within(self.outside, lambda: socket.socket(type=socket.SOCK_DGRAM))
+        server.bind((GATEWAY, DNS_PORT))
+        return server
+
+    def outgoing_packets(self) -> socket.socket:
+        """A socket that gets a copy of each TCP packet that leaves the container."""
+        return _within(self.outside, lambda: socket.socket(type=socket.SOCK_RAW, proto=socket.IPPROTO_TCP))
+
+    def _make_outside(self) -> int:
+        namespaces.create(namespaces.NETWORK)
+        netlink.add_pair(INTERFACE, self.inside)
+        _configure(GATEWAY)
+        netlink.accept_all_addresses()
+        return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+
+
+def name_files(*, has_ports: bool) -> dict[str, str]:
+    """The container's files in /etc. Only with granted ports does it learn the machine's names."""
+    hosts = [
+        "127.0.0.1 localhost",
+        f"{ADDRESS} {HOST_NAME}",
+        f"{GATEWAY} host.containers.internal host.docker.internal",
+    ]
+    resolver = [f"nameserver {GATEWAY}"]
+    if has_ports:
+        hosts += _lines("/etc/hosts")
+        resolver += [line for line in _lines("/etc/resolv.conf") if line.startswith(("search", "domain", "options"))]
+    return {"hosts": "\n".join([*hosts, ""]), "resolv.conf": "\n".join([*resolver, ""])}
+
+
+def _lines(path: str) -> list[str]:
+    return Path(path).read_text(errors="replace").splitlines() if os.path.exists(path) else []
+
+
+def _configure_inside() -> None:
+    _configure(ADDRESS)
+    netlink.route_all_to(GATEWAY)
+    Path("/proc/sys/net/ipv4/ip_unprivileged_port_start").write_text("0")  # as Docker does
+
+
+def _configure(address: str) -> None:
+    netlink.set_up("lo")
+    netlink.set_up(INTERFACE)
+    netlink.add_address(INTERFACE, address, PREFIX_BITS)
+
+
+def _within(namespace: int, work: Callable[[], T]) -> T:
+    """Do the work in a new thread, since only root can return to the machine's network."""
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(namespaces.enter, namespace).result()
+        return thread.submit(work).result()

@@ -1,0 +1,124 @@
+"""A node's Podman. Its files in the node's directory belong to subordinate ids."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import os
+import subprocess
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import ModelFailed
+from idunno.base.tasks import start_process
+from idunno.sandbox.child.container import helper_command
+from idunno.sandbox.containers.configuration import error_in, search_path
+from idunno.sandbox.containers.enclosure import GIVEN
+from idunno.sandbox.containers.requirements import why_not, with_fix
+
+__all__ = ["FOLDER", "GIVEN", "Podman", "remove_all", "why_not"]
+
+log = logging.getLogger("idunno.worker")
+
+FOLDER: Final = "containers"
+COMMAND_S: Final = 60.0
+REMOVAL_S: Final = 600.0
+_SCRATCH: Final = "scratch-"
+_THIS_RUN: Final = f"{_SCRATCH}{os.urandom(4).hex()}"
+_NUMBERS: Final = itertools.count(1)
+
+
+class Podman:
+    """`directory`: the node's."""
+
+    def __init__(self, directory: str | Path) -> None:
+        self._folder = Path(directory, FOLDER).absolute()
+        self.images = str(self._folder / "images")
+        """The image store. It does not know which of its images run."""
+
+    def new_scratch(self) -> str:
+        """A path for what one container or command writes. `remove` it."""
+        return str(self._folder / f"{_THIS_RUN}-{next(_NUMBERS)}")
+
+    async def run(self, arguments: Sequence[str], given: str = "", *, timeout_s: float = COMMAND_S) -> str:
+        """Run a command on the image store, and return its output. It sees the folder `given` at
+        GIVEN, as another user. Raises ModelFailed."""
+        return await self._in_scratch("run", [self.images, given, *arguments], timeout_s)
+
+    async def trial(self) -> str:
+        """Start a real container. Returns the fault with its fix, or ""."""
+        if why := await asyncio.to_thread(why_not):
+            return why
+        try:
+            await self._in_scratch("trial", [], COMMAND_S)
+        except ModelFailed as error:
+            return with_fix(str(error))
+        return ""
+
+    async def remove(self, scratch: str) -> None:
+        try:
+            if await asyncio.to_thread(os.path.exists, scratch):
+                await _call(["remove", scratch], REMOVAL_S)
+        except ModelFailed as error:  # the next start of the node tries again
+            log.warning("folder of a container not removed", extra={"path": scratch, "error": str(error)})
+
+    async def remove_leftovers(self) -> None:
+        """Remove what the containers of a killed run of the node have written."""
+        for left in await asyncio.to_thread(lambda: list(self._folder.glob(f"{_SCRATCH}*"))):
+            if not left.name.startswith(_THIS_RUN):
+                await self.remove(str(left))
+
+    async def _in_scratch(self, job: str, arguments: Sequence[str], timeout_s: float) -> str:
+        scratch = self.new_scratch()
+        try:
+            return await _call([job, scratch, *arguments], timeout_s)
+        finally:
+            await self.remove(scratch)  # a killed job leaves it
+
+
+def remove_all(directory: str | Path) -> None:
+    """Remove the images and containers' files of a node that does not run. Raises OSError."""
+    folder = Path(directory, FOLDER).absolute()
+    if not folder.exists():
+        return
+    if not any(folder.iterdir()):
+        folder.rmdir()
+        return
+    command = _command(["remove", str(folder)])
+    try:
+        subprocess.run(command, env=_variables(), capture_output=True, timeout=REMOVAL_S, check=True)
+    except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
+        raise OSError(f"{folder} cannot be removed: {error_in(error.stderr or b'')}") from None
+
+
+async def _call(arguments: Sequence[str], timeout_s: float) -> str:
+    pipe = asyncio.subprocess.PIPE
+    try:
+        process = await start_process(
+            *_command(arguments), stdin=asyncio.subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=_variables()
+        )
+    except OSError as error:
+        raise ModelFailed(f"Podman cannot be started: {error}") from error
+    try:
+        output, errors = await asyncio.wait_for(process.communicate(), timeout_s)
+    except TimeoutError:
+        raise ModelFailed(f"Podman did not finish within {timeout_s:g} s") from None
+    finally:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+    if process.returncode:
+        raise ModelFailed(error_in(errors))
+    return output.decode(errors="replace")
+
+
+def _command(arguments: Sequence[str]) -> list[str]:
+    return helper_command("commands", str(os.getpid()), *arguments)
+
+
+def _variables() -> dict[str, str]:
+    return {"PATH": search_path(), "LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}

@@ -1,0 +1,124 @@
+"""The process that carries a container's connections to its granted ports, and its look-ups.
+
+It connects only to the port at which a connection has arrived, and is sandboxed itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import struct
+import sys
+from collections.abc import Coroutine
+from contextlib import suppress
+from typing import Any, Final
+
+from idunno.ipc.parent import die_with
+from idunno.sandbox.child import name_relay
+from idunno.sandbox.child.confine import confine, why_not
+from idunno.sandbox.containers.network import DNS_PORT, GATEWAY
+
+CONNECTIONS_MAX: Final = 1_000
+LOOK_UPS_MAX: Final = 128
+CONNECT_S: Final = 30.0
+SERVER_S: Final = 3.0
+"""Then the next name server is asked, before the container's resolver gives up."""
+CHUNK_BYTES: Final = 64 * 1024
+_RESET: Final = struct.pack("ii", 1, 0)
+
+
+class Relay:
+    """The open connections and look-ups of one container."""
+
+    def __init__(self, name_servers: list[str]) -> None:
+        self._name_servers = name_servers
+        self._connections: set[asyncio.Task[None]] = set()
+        self._look_ups: set[asyncio.Task[None]] = set()
+
+    async def serve(self, names: socket.socket, listeners: list[socket.socket]) -> None:
+        for one in (names, *listeners):
+            one.setblocking(False)
+        await asyncio.gather(self._serve_names(names), *map(self._accept, listeners))
+
+    async def _accept(self, listener: socket.socket) -> None:
+        while True:
+            near, _ = await asyncio.get_running_loop().sock_accept(listener)
+            if len(self._connections) >= CONNECTIONS_MAX:
+                _refuse(near, f"the container has {CONNECTIONS_MAX:,} open already")
+            elif near.getsockname() == (GATEWAY, DNS_PORT):
+                _begin(name_relay.relay(near, self._name_servers[0]), self._connections)
+            else:
+                _begin(_carry(near), self._connections)
+
+    async def _serve_names(self, names: socket.socket) -> None:
+        while True:
+            query, client = await asyncio.get_running_loop().sock_recvfrom(names, name_relay.QUERY_BYTES_MAX + 1)
+            if name_relay.is_query(query) and len(self._look_ups) < LOOK_UPS_MAX:  # else as a lost datagram
+                _begin(self._look_up(query, names, client), self._look_ups)
+
+    async def _look_up(self, query: bytes, names: socket.socket, client: tuple[str, int]) -> None:
+        for server in self._name_servers:
+            with suppress(OSError):  # it is silent: ask the next
+                if response := await asyncio.wait_for(name_relay.ask(query, server, DNS_PORT), SERVER_S):
+                    names.sendto(name_relay.as_datagram(response, query), client)
+                    return
+
+
+def _begin(work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]) -> None:
+    task = asyncio.create_task(work)
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)
+
+
+async def _carry(near: socket.socket) -> None:
+    host, port = near.getsockname()
+    with near, socket.socket() as far:
+        far.setblocking(False)
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                await asyncio.get_running_loop().sock_connect(far, ("127.0.0.1" if host == GATEWAY else host, port))
+        except OSError as error:
+            _refuse(near, os.strerror(error.errno) if error.errno else "timeout")
+            return
+        for one in (near, far):
+            _tune(one)
+        try:
+            async with asyncio.TaskGroup() as both:
+                both.create_task(_copy(near, far))
+                both.create_task(_copy(far, near))
+        except* OSError:  # pass the failure on, so that cut data cannot look complete
+            for one in (near, far):
+                one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+
+
+def _tune(connection: socket.socket) -> None:
+    """The app's own options end at the relay. Probes find a lost peer, and keep NAT entries."""
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10)
+
+
+async def _copy(source: socket.socket, target: socket.socket) -> None:
+    loop = asyncio.get_running_loop()
+    while data := await loop.sock_recv(source, CHUNK_BYTES):
+        await loop.sock_sendall(target, data)
+        await asyncio.sleep(0)  # neither call yields while its socket is ready
+    target.shutdown(socket.SHUT_WR)
+
+
+def _refuse(near: socket.socket, why: str) -> None:
+    """The app sees only a reset, so the log has the cause. The host may be from a secret."""
+    sys.stderr.write(f"idunno: a connection to port {near.getsockname()[1]} failed: {why}\n")
+    near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+    near.close()
+
+
+def main(parent: str, *descriptors: str) -> None:
+    die_with(int(parent))
+    names, *listeners = [socket.socket(fileno=int(descriptor)) for descriptor in descriptors]
+    relay = Relay(name_relay.name_servers())
+    if not why_not():
+        confine(read=[os.path.dirname(os.__file__)], listed=[], write=os.devnull, network=True)
+    asyncio.run(relay.serve(names, listeners))

@@ -1,0 +1,132 @@
+"""The process that runs one container for a runner (child/container.py).
+
+It ends when the runner does, or when any of its threads fails, and the enclosure ends with it.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from idunno.sandbox.child.container import KILLED, ContainerPlan, Start, Started, helper_command, send
+from idunno.sandbox.child.container_usage import UsageFile
+from idunno.sandbox.containers import configuration, creation
+from idunno.sandbox.containers.enclosure import Enclosure
+from idunno.sandbox.containers.meter import Meter
+from idunno.sandbox.containers.network import DNS_PORT, Network
+from idunno.sandbox.containers.refusals import Refusals
+from idunno.sandbox.containers.users import new_users
+
+CHUNK_BYTES: Final = 64 * 1024
+
+
+class Supervisor:
+    """The life of one container. Raises OSError."""
+
+    def __init__(self, plan: ContainerPlan, link: socket.socket, enclosure: Enclosure) -> None:
+        self._plan, self._link, self._enclosure = plan, link, enclosure
+        self._network = Network(enclosure.namespace("net"))
+        self._last_output = b""
+
+    def serve(self) -> None:
+        """Returns when the runner has ended."""
+        joined = [one for one in (self._enclosure.users.parent, self._network.inside) if one is not None]
+        socket.send_fds(self._link, [b"\n"], joined)
+        lines = self._link.makefile("rb")
+        if line := lines.readline():
+            _begin(self._run, Start(*json.loads(line)))
+        if line := lines.readline():
+            _begin(self._stop, float(line))
+        while lines.read1():
+            pass
+
+    def _run(self, start: Start) -> None:
+        try:
+            relayed = self._open_network(start.own_ports)
+            output = self._start(start)
+        except OSError as error:
+            send(self._link, Started(str(error)))
+            return
+        meter = Meter(self._enclosure.path("/proc"), self._plan.scratch, UsageFile(self._plan.usage))
+        _begin(meter.watch_processes)
+        _begin(meter.watch_files)
+        send(self._link, Started(relayed=relayed))
+        output.join()  # first, because a waiting Podman takes 40 MB
+        status = int(self._enclosure.podman("wait", creation.NAME))
+        send(self._link, KILLED if status < 0 else status)
+
+    def _open_network(self, own_ports: Sequence[int]) -> list[int]:
+        """Returns the ports at which the container's localhost leads to the machine's."""
+        network, ports = self._network, self._plan.ports
+        refusals = Refusals(self._plan.own, ports)
+        _begin(refusals.watch_connections, network.outgoing_packets())
+        if not ports:
+            _begin(refusals.refuse_look_ups, network.name_server())
+            return []
+        relayed = [port for port in ports if port not in (*own_ports, DNS_PORT)]
+        listeners = network.listeners(network.outside, ports) + network.listeners(network.inside, relayed)
+        _begin(_run_relay, [network.name_server(), *listeners])
+        return relayed
+
+    def _start(self, start: Start) -> threading.Thread:
+        """Returns the thread that passes on the container's output."""
+        enclosure = self._enclosure
+        options = creation.run_options(enclosure, start.variables, start.command, has_ports=bool(self._plan.ports))
+        options += ["--detach", "--log-driver=passthrough"]
+        readable, writable = os.pipe()
+        os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
+        podman = enclosure.begin_podman("run", *options, "--", self._plan.image, output=writable)
+        os.close(writable)
+        output = _begin(self._copy_output, readable)
+        if podman.wait():
+            output.join(timeout=1)
+            raise OSError(configuration.error_in(self._last_output))
+        return output
+
+    def _copy_output(self, pipe: int) -> None:
+        while data := os.read(pipe, CHUNK_BYTES):
+            self._last_output = data
+            sys.stderr.buffer.write(data)
+            sys.stderr.buffer.flush()
+
+    def _stop(self, timeout_s: float) -> None:
+        self._enclosure.podman("stop", "--ignore", f"--time={math.ceil(timeout_s)}", creation.NAME)
+
+
+def _run_relay(sockets: list[socket.socket]) -> None:
+    descriptors = [one.fileno() for one in sockets]
+    command = helper_command("relay", str(os.getpid()), *map(str, descriptors))
+    status = subprocess.call(command, stdin=subprocess.DEVNULL, pass_fds=descriptors)
+    raise OSError(f"the relay for its ports has ended with status {status}")
+
+
+def _begin(work: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=work, args=arguments, daemon=True)
+    thread.start()
+    return thread
+
+
+def _end_after(failure: threading.ExceptHookArgs) -> None:
+    try:
+        os.write(2, f"idunno: the container cannot be supervised: {failure.exc_value!r}\n".encode())
+    finally:
+        os._exit(1)
+
+
+def main(encoded: str) -> None:
+    plan = ContainerPlan(*json.loads(encoded))
+    threading.excepthook = _end_after
+    os.nice(plan.nice)
+    try:
+        enclosure = creation.enclosure_for(new_users(), plan.scratch, plan.images)
+        Supervisor(plan, socket.socket(fileno=0), enclosure).serve()
+    except OSError as error:
+        sys.exit(f"this node cannot run a container: {error}; `idunno doctor` on its machine names the fix")
+    os._exit(0)  # the threads never end
