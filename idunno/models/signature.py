@@ -198,6 +198,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     differences: tuple[str, ...] = ()  # what a web app's project declares, and idunno does not apply
     path_words: tuple[str, ...] = ()  # of the paths in a web app's sources; its routes are named by them
     answers_synthetic: bool = False  # its code has answered a synthetic row at its first load
+    port: int = 0  # on which its container has answered at its first load
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
@@ -53,6 +53,8 @@ def load_model(
     has_effects: bool = False,
     on_parts: OnParts | None = None,
     hosts: tuple[str, ...] = (),
+    health: str = "",
+    variables: Mapping[str, str] | None = None,
 ) -> BatchedModel:
     """`signature`: the stored one; None builds it. `on_parts`: only in a model's own process, where
     the libraries' classes may be patched. The other arguments are those of Setup.
@@ -64,7 +66,21 @@ def load_model(
     entry, api = entry_of(path, model_kind)
     settings, source = settings_of(path) if model_kind.select is not None else ({}, "")
     setup = Setup(
-        path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu, has_effects, hosts
+        path,
+        entry,
+        api,
+        threads,
+        signature,
+        prove,
+        watchdog,
+        on_mismatch,
+        settings,
+        source,
+        to_gpu,
+        has_effects,
+        hosts,
+        health,
+        variables or {},
     )
     if signature is not None or not model_kind.runs_code:
         return BatchedModel(*_load(model_kind, setup, on_parts))
@@ -126,7 +142,8 @@ def _allows_in_place(setup: Setup) -> bool:
     """A version that an earlier release has stored runs as it did."""
     if setup.signature is not None:
         return setup.signature.in_place
-    return setup.prove and RunFiles.in_folder(setup.folder).toml.accelerate
+    files = RunFiles.in_folder(setup.folder)
+    return setup.prove and files.toml.accelerate and files.launch.container is None
 
 
 def adapt(loaded: Model | Predictor, folder: Path) -> PredictorModel | SelfDescribing:

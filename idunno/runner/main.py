@@ -39,7 +39,7 @@ from idunno.features.drift.runner import Sampler
 from idunno.features.gpus.runner.sessions import GpuLoad
 from idunno.features.refusals.runner.hooks import watch_refusals
 from idunno.features.replay.runner import Outputs, Recorder, replay
-from idunno.features.secrets.runner import published, set_variables
+from idunno.features.secrets.runner import published, set_variables, take_variables
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc import control
 from idunno.ipc.activity import Activity
@@ -79,6 +79,7 @@ from idunno.models import model_toml, objects
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import import_object, kind
+from idunno.models.kinds.run_files import RunFiles
 from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
@@ -244,7 +245,9 @@ class ModelRunner:
 
     def _load(self, request: Load) -> Loaded:
         asked_s = time.monotonic()
-        _prepare(request)
+        variables = _container_variables(request)
+        if variables is None:
+            _prepare(request)
         began_s = _unhindered_s()
         is_new = request.signature is None
         own_defaults = PACKAGES in os.environ and _has_own_defaults(request)
@@ -259,6 +262,8 @@ class ModelRunner:
             prove=request.prove,
             has_effects=request.has_effects,
             hosts=request.hosts,
+            health=request.health,
+            variables=variables,
             watchdog=Watchdog(model_toml.timeouts(Path(request.folder))).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
             on_parts=self.on_parts,
@@ -311,6 +316,14 @@ def _where_it_recurs(error: IdunnoError, request: Load) -> str:
     is_of_code = isinstance(cause, SyntaxError | NameError | FileNotFoundError | KeyError | ArithmeticError)
     is_of_machine = type(cause) is ImportError or re.search(r"(?i)\.so\b|java|jvm", str(error))
     return "everywhere" if (has_packages or is_of_code) and not is_of_machine else "here"
+
+
+def _container_variables(request: Load) -> dict[str, str] | None:
+    """They stay out of this process's environment. None: the version has no container."""
+    folder = Path(request.folder)
+    if request.runtime != WEB or RunFiles.in_folder(folder).launch.container is None:
+        return None
+    return take_variables(folder, request.secrets, request.variables, request.name_secrets)
 
 
 def _prepare(request: Prepare | Load) -> None:

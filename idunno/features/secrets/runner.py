@@ -25,13 +25,19 @@ def set_variables(
     folder: Path, secrets: Mapping[str, str], name_variables: Mapping[str, str], name_secrets: Mapping[str, str]
 ) -> None:
     """Call this only in a process of the model's own, before its code is imported."""
+    os.environ.update(take_variables(folder, secrets, name_variables, name_secrets))
+    time.tzset()
+
+
+def take_variables(
+    folder: Path, secrets: Mapping[str, str], name_variables: Mapping[str, str], name_secrets: Mapping[str, str]
+) -> dict[str, str]:
+    """All variables of a model. From now on, this process masks the secrets in its errors."""
     files = RunFiles.in_folder(folder)
     checked_variables(files.variables())
-    os.environ.update(files.variables({**name_variables, **name_secrets}))
-    os.environ.update(secrets)
-    time.tzset()
     hidden = [*secrets.values(), *name_secrets.values()]
     text.MASKS[:] = [Mask(hidden).text] if hidden else []
+    return {**files.variables({**name_variables, **name_secrets}), **secrets}
 
 
 def published(signature: Signature, folder: Path, secrets: Mapping[str, str]) -> Signature:

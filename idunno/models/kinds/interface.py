@@ -75,6 +75,10 @@ class Setup:
     """The model has a network, so it must not be called with synthetic inputs."""
     hosts: tuple[str, ...] = ()
     """The host names of a web app."""
+    health: str = ""
+    """The health path of a web app."""
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The variables and secrets for a container. Other models have theirs in `os.environ`."""
 
     @property
     def signature(self) -> Signature | None:

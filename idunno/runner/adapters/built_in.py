@@ -47,6 +47,7 @@ class BuiltInPredictor(Predictor):
     web: WebApp | None = None
     route: str = ""
     """The declared route of a web app, to which its `predict` posts rows."""
+    port: int = 0  # as in Signature
 
 
 def extended(predictor: Predictor) -> BuiltInPredictor:

@@ -26,6 +26,8 @@ class WebApp(Protocol):
     """It has the app's code."""
     threads: int
     """For its handlers."""
+    is_in_process: bool
+    """False: its code runs in a container."""
     is_closed: bool
 
     def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
@@ -36,13 +38,16 @@ class WebApp(Protocol):
         nothing after a disconnect.
 
         An exception of the app is printed. Before its response has begun, it becomes a 500. In the
-        middle of one, it raises ModelFailed."""
+        middle of one, it raises ModelFailed, as does a container that sends no valid response."""
 
     def begin(self, work: Coroutine[Any, Any, int]) -> Future[int]:
         """Run `work` in `loop`, from another thread."""
 
     async def status_of(self, request: WebRequest, body: bytes) -> int:
         """Run a request of idunno's own, in `loop`. A response that breaks off counts as 500."""
+
+    def cpu_s(self) -> float:
+        """The CPU time of this process and the app. In `loop`."""
 
     def error_since(self, time_s: float) -> str:
         """The last exception of a handler, with its type; "" if none is known since this time."""

@@ -52,6 +52,7 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
         source=predictor.source or setup.source,
         validated=tuple(predictor.validated),
         route=predictor.route,
+        port=predictor.port,
         path_words=path_words(setup.folder) if kind == WEB else (),
     )
     signature = with_endpoints(signature, predictor.handlers, setup.watchdog, may_probe=not setup.has_effects)

@@ -109,7 +109,7 @@ class WebServer:
     def _on_step(self, step: WebStep, body: bytes) -> None:
         now_s = time.monotonic()
         if not self._is_ticking:
-            self._is_ticking, self._tick_s, self._cpu_s = True, now_s, time.process_time()
+            self._is_ticking, self._tick_s, self._cpu_s = True, now_s, self._app.cpu_s()
             self._loop.call_later(TICK_S, self._tick)
         if (call := self._calls.get(step.stream)) is None:
             if step.request is None:
@@ -196,7 +196,7 @@ class WebServer:
 
     def _tick(self) -> None:
         """Enforce deadlines, and report the load and that the loop runs."""
-        now_s, cpu_s = time.monotonic(), time.process_time()
+        now_s, cpu_s = time.monotonic(), self._app.cpu_s()
         for call in [one for one in self._running if one.cancel_s <= now_s]:
             self._time_out(call, now_s)
         for call in [one for one in self._calls.values() if one.due_s <= now_s]:
@@ -219,7 +219,7 @@ class WebServer:
         call.error, call.cancel_s = DeadlineExceeded(text), math.inf
         self._hung += now_s - self._progress_s >= self._timeout_s
         sys.stderr.write(f"idunno cancels {call.request.method} {call.request.path[:200].decode('latin-1')}: {text}\n")
-        if now_s >= self._stacks_due_s:
+        if self._app.is_in_process and now_s >= self._stacks_due_s:
             self._stacks_due_s = now_s + STACKS_S
             sys.stderr.write(_stacks(call.task))
         call.task.cancel()

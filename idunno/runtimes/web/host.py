@@ -7,12 +7,10 @@ import inspect
 import sys
 import time
 import traceback
-from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextvars import copy_context
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 
 from idunno.base.errors import ModelFailed
@@ -21,32 +19,31 @@ from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
 from idunno.runtimes.web.prefixes import PREFIX
-from idunno.runtimes.web.responses import collect
+from idunno.runtimes.web.running import RunningApp
 
-T = TypeVar("T")
 ERROR_CHARACTERS_MAX: Final = 400
 _FAILURE: Final = b"Internal Server Error"
 _FAILURE_HEADERS: Final = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(_FAILURE))]
 
 
-class Host:
+class Host(RunningApp):
     """An app in the running event loop (runner/interface/web.py). `threads`: for its handlers, or
     0 for the default. `handlers` replaces a WSGI app's pool."""
 
+    is_in_process = True
+
     def __init__(self, app: Any, folder: Path, threads: int, handlers: Executor | None = None) -> None:
         self.app = self._asgi = app
-        self.loop, self.folder, self.threads = asyncio.get_running_loop(), folder, threads or WSGI_THREADS
+        super().__init__(asyncio.get_running_loop(), folder, threads or WSGI_THREADS)
         if not is_asgi(app):
             from idunno.runtimes.web.wsgi import WsgiAdapter
 
             self._asgi = WsgiAdapter(app, self.threads, handlers)
         elif threads:
             _limit_threads(threads)
-        self.name = "localhost"  # the Host header of rows
-        self._context = copy_context()
         self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)
-        self.is_closed, self._stopped = False, asyncio.Event()
+        self._stopped = asyncio.Event()
         self._error, self._error_s = "", 0.0
         report_caught_errors(self._on_caught_error)
 
@@ -59,16 +56,6 @@ class Host:
             raise
         started.set_result(self)
         await self._stopped.wait()
-
-    def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
-        self.loop.call_soon_threadsafe(callback, *arguments, context=self._context.copy())
-
-    def wait(self, work: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
-        """Run `work` in the app's loop, from another thread."""
-        return self.begin(work).result(timeout_s)
-
-    def begin(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        return self._context.copy().run(asyncio.run_coroutine_threadsafe, work, self.loop)
 
     def close(self) -> None:
         if self.is_closed:
@@ -99,11 +86,8 @@ class Host:
             await send({"type": "http.response.start", "status": 500, "headers": _FAILURE_HEADERS})
             await send({"type": "http.response.body", "body": _FAILURE})
 
-    async def status_of(self, request: WebRequest, body: bytes) -> int:
-        try:
-            return (await collect(self, request, body)).status
-        except ModelFailed:
-            return 500
+    def cpu_s(self) -> float:
+        return time.process_time()
 
     def error_since(self, time_s: float) -> str:
         return self._error if self._error_s >= time_s else ""

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Any, Final
+import traceback
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
 from idunno.base.errors import ModelFailed
-from idunno.base.text import one_line
-from idunno.models.hosted.web import WebRequest, path_and_query
+from idunno.base.text import one_line, some_of
+from idunno.models.hosted.web import NO_ROUTE, WebRequest, path_and_query
 from idunno.models.kinds.interface import RowsRejected
-from idunno.runtimes.web.host import Host
+from idunno.runner.adapters.built_in import BuiltInPredictor
+from idunno.runtimes.common import openapi
 from idunno.runtimes.web.responses import Response, collect
+from idunno.runtimes.web.running import RunningApp
 
 ROWS_AT_ONCE: Final = 8
 """So that an app which waits for a database is kept busy, and its pool has room for requests."""
@@ -21,7 +25,7 @@ REUSE_S: Final = 1.0
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
-async def fetch(host: Host, method: str, target: str, body: bytes = b"") -> Response:
+async def fetch(host: RunningApp, method: str, target: str, body: bytes = b"") -> Response:
     """Raises ModelFailed as `collect` does."""
     path, query = path_and_query(target)
     headers = [
@@ -33,10 +37,56 @@ async def fetch(host: Host, method: str, target: str, body: bytes = b"") -> Resp
     return await collect(host, request, body)
 
 
+class Documented(NamedTuple):
+    """What an app's OpenAPI document says about its declared route."""
+
+    fields: dict[str, Any] | None = None  # the schemas of a row's fields; None: it has no such POST route
+    post_routes: Sequence[str] = ()
+    has_path: bool = False
+
+
+def documented_fields(read_document: Callable[[], Any], route: str, warnings: list[str]) -> Documented:
+    try:
+        if not isinstance(document := read_document(), dict):
+            return Documented()
+        routes = openapi.post_routes(document)
+        if (operation := routes.get(route.partition("?")[0])) is None:
+            return Documented(None, list(routes), route in document.get("paths", ()))
+        if why := openapi.why_no_rows(operation):
+            warnings.append(f"{route} {why}, but jobs and `idunno predict` send each row as a JSON body")
+        return Documented(openapi.fields(document, operation))
+    except Exception as error:  # noqa: BLE001 - an app serves well without a valid schema
+        traceback.print_exception(error)
+        warnings.append(f"its OpenAPI schema cannot be read ({type(error).__name__}), so column types are inferred")
+        return Documented()
+
+
+def no_such_route(route: str, known: Sequence[str]) -> ModelFailed:
+    return ModelFailed(f"the app has no POST route {route}" + (f", only {some_of(known)}" if known else ""))
+
+
+def predictor_of(host: RunningApp, route: str, fields: dict[str, Any], warnings: list[str]) -> BuiltInPredictor:
+    return BuiltInPredictor(
+        Route(host, route) if route else _refuse,
+        "values",
+        independent="each row is a request of its own",
+        schema=openapi.columns(fields),
+        unions=openapi.unions(fields),
+        samples=openapi.samples(fields),
+        warnings=warnings,
+        web=host,
+        route=route,
+    )
+
+
+def _refuse(rows: list[Any]) -> NoReturn:
+    raise RowsRejected(dict.fromkeys(range(len(rows)), NO_ROUTE))
+
+
 class Route:
     """The `predict` of a web app."""
 
-    def __init__(self, host: Host, target: str) -> None:
+    def __init__(self, host: RunningApp, target: str) -> None:
         self._host, self._target = host, target
         self._accepted: list[tuple[bytes, Response]] = []
         """The other rows of a batch with rejected ones. The next call asks for just these."""

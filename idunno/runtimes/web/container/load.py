@@ -1,0 +1,62 @@
+"""Starts a version's container, and makes a model of its declared route."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import threading
+import time
+from dataclasses import replace
+from typing import Final
+
+import uvloop
+
+from idunno.models.hosted.containers import Container
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.kinds.run_files import RunFiles
+from idunno.models.timeouts import LOAD_S
+from idunno.runner.interface.container import AppContainer
+from idunno.runtimes.web.container.app import ContainerApp
+from idunno.runtimes.web.container.ports import PortChoice, port_variable
+from idunno.runtimes.web.container.route_check import checked_fields, choose_name
+from idunno.runtimes.web.container.starting import Probe, Startup
+from idunno.runtimes.web.route import predictor_of
+
+REPORT_S: Final = 2.0
+"""A start gives up this long before the worker would, which could not say why."""
+_links_to_root: Final = re.compile(rb"""\b(?:src|href|action)=["']/(?!/)""").search
+_NEEDS_A_HOST: Final = (
+    "its pages link to paths that begin with /, which a browser does not find below /web/: "
+    "open them at the address with `.localhost`, or at a host name (`idunno config NAME --host HOST`)"
+)
+
+
+def load_container(setup: Setup, settings: Container, container: AppContainer) -> Predictor:
+    """Raises ModelFailed."""
+    loop = uvloop.new_event_loop()
+    threading.Thread(target=loop.run_forever, name="web loop", daemon=True).start()
+    server = _start(setup, settings, container, loop)
+    app = ContainerApp(container, server.address, setup.folder, loop)
+    route = RunFiles.in_folder(setup.folder).launch.route
+    if route and setup.hosts:
+        choose_name(app, route, setup.hosts)
+    warnings = [_NEEDS_A_HOST] if _links_to_root(server.page) and not setup.hosts else []
+    fields = checked_fields(app, route, warnings) if route and setup.signature is None else {}
+    return replace(predictor_of(app, route, fields, warnings), port=server.address[1])
+
+
+def _start(setup: Setup, settings: Container, container: AppContainer, loop: asyncio.AbstractEventLoop) -> Probe:
+    own_timeout_s = RunFiles.in_folder(setup.folder).toml.load_timeout_s
+    timeout_s = own_timeout_s or LOAD_S
+    deadline_s = time.monotonic() + max(timeout_s - REPORT_S, timeout_s / 2)
+    defaults = {"PORT": str(port_variable(settings)), "PYTHONUNBUFFERED": "1"}
+    container.start({**defaults, **setup.variables}, settings.command)
+    startup = Startup(container, _port_choice(setup, settings), setup.health or "/")
+    is_patient = bool(own_timeout_s) or setup.has_effects  # a download uses little CPU time
+    return asyncio.run_coroutine_threadsafe(startup.find_server(deadline_s, is_patient=is_patient), loop).result()
+
+
+def _port_choice(setup: Setup, settings: Container) -> PortChoice:
+    of_user = setup.variables.get("PORT", "")
+    variable = int(of_user) if re.fullmatch(r"[0-9]{1,5}", of_user) else settings.port_variable
+    return PortChoice(settings.port, settings.exposed, variable, setup.signature.port if setup.signature else 0)

@@ -1,0 +1,77 @@
+"""Loads a container's version in this process, with a local server in place of the container."""
+
+import queue
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from idunno.models.hosted.containers import Container
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.interface import Setup
+from idunno.models.kinds.launch import Launch
+from idunno.runtimes.web.container import app
+from idunno.runtimes.web.container.load import load_container
+
+SERVER = ("-S", str(Path(__file__).with_name("server.py")))
+
+
+class FakeContainer:
+    """An AppContainer that runs Python, with its port as the last argument."""
+
+    def __init__(self):
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port = free.getsockname()[1]
+        self.ends = queue.Queue()  # the runner's, with reason and status
+
+    def start(self, variables, command=()):
+        self.variables = variables
+        self.process = subprocess.Popen([sys.executable, *command, str(self.port)], env=variables)
+
+    def listening(self):
+        address = "::1" if "IPV6" in self.variables else "127.0.0.1", self.port
+        with suppress(OSError), socket.create_connection(address, 5):
+            return [address]
+        return []
+
+    def cpu_s(self):
+        return 0.0
+
+    def wait(self, timeout_s=None):
+        with suppress(subprocess.TimeoutExpired):
+            status = self.process.wait(timeout_s)
+            return status if status >= 0 else 128 - status
+
+    def stop(self, timeout_s):
+        self.process.terminate()
+        self.wait(timeout_s)
+
+
+@pytest.fixture
+def container(monkeypatch):
+    fake = FakeContainer()
+    monkeypatch.setattr(app, "end_process", lambda *how: fake.ends.put(how))
+    return fake
+
+
+@pytest.fixture
+def load(tmp_path, container):
+    apps = []
+
+    def load(command=SERVER, route="/predict", toml="", **variables):
+        settings = Container("0" * 64, "amd64", command, exposed=(container.port,))
+        (tmp_path / ENTRY).write_bytes(msgspec.json.encode({"launch": Launch(route=route, container=settings)}))
+        (tmp_path / "model.toml").write_text(toml)
+        predictor = load_container(Setup(tmp_path, tmp_path, variables=variables), settings, container)
+        apps.append(predictor.web)
+        return predictor
+
+    yield load
+    for one in apps:
+        one.close()
+    container.process.kill()
+    container.process.wait()

@@ -1,0 +1,64 @@
+"""How a container's version starts and stops."""
+
+import socket
+
+import pytest
+
+from idunno.base.errors import ModelFailed
+from idunno.runtimes.web.route import fetch
+
+FLASK = """
+import flask, sys
+app = flask.Flask("a")
+app.get("/", endpoint="page")(lambda: '<script src="/a.js"></script>')
+app.post("/predict")(lambda: ("no such customer", 404))
+app.run(port=int(sys.argv[1]))
+"""
+NOT_HTTP = """
+import socket, sys
+server = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+while True: server.accept()[0].send(b"SSH-2.0")
+"""
+
+
+def test_it_gets_only_its_variables_and_a_stop_signal(load, container):
+    predictor = load(PYTHONUNBUFFERED="", A="b")
+    assert container.variables == {"PORT": str(container.port), "PYTHONUNBUFFERED": "", "A": "b"}
+    assert predictor.port == container.port
+    predictor.web.close()
+    assert container.wait(30) == 42
+    assert container.ends.empty()
+
+
+def test_a_server_that_responds_503_is_awaited(load):
+    app = load(route="", LOADING="3").web
+    assert app.wait(fetch(app, "GET", "/"), 30).status == 200
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="no IPv6")
+def test_a_server_on_ipv6_takes_rows(load):
+    assert len(load(IPV6="1").predict([{}, {}])) == 2
+
+
+@pytest.mark.parametrize(("source", "error"), [("exit(3)", "exit status 3 before"), ("", "in the foreground")])
+def test_an_exit_fails_the_load(load, source, error):
+    with pytest.raises(ModelFailed, match=error):
+        load(("-c", source))
+
+
+@pytest.mark.slow
+def test_another_protocol_fails_the_load(load):
+    with pytest.raises(ModelFailed, match="does not answer in plain HTTP"):
+        load(("-Sc", NOT_HTTP), toml="load_timeout = 5")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("route", ["/predikt", "/"])
+def test_a_route_that_is_surely_missing_is_refused(load, route):
+    with pytest.raises(ModelFailed, match="no POST route"):
+        load(("-c", FLASK), route)
+
+
+@pytest.mark.slow
+def test_pages_with_absolute_links_get_a_warning(load):
+    assert [".localhost" in one for one in load(("-c", FLASK)).warnings] == [True]
