@@ -50,8 +50,9 @@ def _start(setup: Setup, settings: Container, container: AppContainer, loop: asy
     timeout_s = own_timeout_s or LOAD_S
     deadline_s = time.monotonic() + max(timeout_s - REPORT_S, timeout_s / 2)
     defaults = {"PORT": str(port_variable(settings)), "PYTHONUNBUFFERED": "1"}
-    container.start({**defaults, **setup.variables}, settings.command)
-    startup = Startup(container, _port_choice(setup, settings), setup.health or "/")
+    choice = _port_choice(setup, settings)
+    container.start({**defaults, **setup.variables}, settings.command, choice.expected)
+    startup = Startup(container, choice, setup.health or "/")
     is_patient = bool(own_timeout_s) or setup.has_effects  # a download uses little CPU time
     return asyncio.run_coroutine_threadsafe(startup.find_server(deadline_s, is_patient=is_patient), loop).result()
 

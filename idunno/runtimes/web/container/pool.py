@@ -63,7 +63,7 @@ class Pool:
     async def open(self) -> Connection:
         """A new connection. The caller sets the deadline. Raises Broken."""
         async with self._turn:
-            while (connection := await self._try_connect()) is None:
+            while (connection := await self._try_connect()) is None:  # noqa: ASYNC110 - a port has no event
                 await asyncio.sleep(REOPEN_CHECK_S)
         self._unanswered[connection] = None
         return connection
@@ -96,7 +96,7 @@ class Pool:
         when its port is open again. Raises Broken."""
         try:
             async with asyncio.timeout(DYING_S):
-                while await self._resets_empty_connection():
+                while await self._resets_empty_connection():  # noqa: ASYNC110 - as in `open`
                     await asyncio.sleep(DYING_S / 10)
         except ConnectionError:
             self.discard(await self.open())

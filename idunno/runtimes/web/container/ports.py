@@ -51,6 +51,10 @@ class PortChoice:
     variable: int = 0  # $PORT, if the user or the image sets it
     earlier: int = 0  # the choice of the version's first start
 
+    @property
+    def expected(self) -> list[int]:
+        return [self.given] if self.given else sorted({*self._named, self.earlier} - {0})
+
     def choose(self, answers: Mapping[int, Answer], quiet_s: float) -> int:
         """The app's port; 0: wait."""
         if self.given:

@@ -28,7 +28,7 @@ class FakeContainer:
             self.port = free.getsockname()[1]
         self.ends = queue.Queue()  # the runner's, with reason and status
 
-    def start(self, variables, command=()):
+    def start(self, variables, command=(), own_ports=()):
         self.variables = variables
         self.process = subprocess.Popen([sys.executable, *command, str(self.port)], env=variables)
 
