@@ -249,3 +249,13 @@ def sync_directory(full: str) -> None:
     """Make the names in a directory durable."""
     with closing_descriptor(os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as descriptor:
         os.fsync(descriptor)
+
+
+def sync_file_system(directory: str) -> None:
+    """Make all that is written on the directory's disk durable, on Linux. A sync of each of ten
+    thousand files would take minutes."""
+    import ctypes
+
+    with closing_descriptor(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as descriptor:
+        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-import platform
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ from typing import IO, Final, NamedTuple, cast
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
+from idunno.models.hosted.containers import own_architecture
 from idunno.models.images.config import RunConfig, check_size, damaged
 from idunno.models.images.manifests import Listed, choose_image, digest_in
 from idunno.models.images.tar_files import Contents, Member, MemberReader, open_tar, reporting_damage
@@ -48,10 +48,9 @@ class SavedImage:
 def read_archive(path: Path, architecture: str = "") -> SavedImage:
     """The image in the file, which is read to its end to verify it. `architecture` only chooses
     among several platforms; by default it is this machine's. Raises InvalidArgument, OSError."""
-    own = "arm64" if platform.machine() in ("aarch64", "arm64") else "amd64"
     with opened(path) as tar:
         contents = Contents(tar)
-        image = choose_image(contents, architecture or own)
+        image = choose_image(contents, architecture or own_architecture())
         layers = _verified_layers(tar, contents, image)
     config, image_id = image.config, hashlib.sha256(image.config_bytes).hexdigest()
     run_config = config.config or RunConfig()

@@ -6,7 +6,7 @@ from typing import Final
 
 from idunno.base.ids import Index, NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, VersionMade
+from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, RosterChanged, VersionMade
 from idunno.features.training.api import CONVERSION, PREFIX
 from idunno.features.training.service.attempt import Attempts
 from idunno.features.training.service.handlers import TrainingService
@@ -23,6 +23,8 @@ from idunno.scheduler.core.placement.holders import eligible
 from idunno.sdfs.core.training_names import CONVERSIONS, TRAININGS
 from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
+from idunno.worker.images.images import Images
+from idunno.worker.images.store import ImageStore
 
 MEMORY_PERCENT: Final = 80
 """One process's share of the node's memory: a model that is tried alone must leave some."""
@@ -48,10 +50,14 @@ class UserCode:
         self.of_models = ModelCode()
         self._trainers: list[Trainer] = []
         self._tasks = Tasks()
+        self._images: Images | None = None
         if sandboxes is not None:
             bytes_max = parse_size("environments_disk", config.environments_disk)
+            store = ImageStore(Path(sandboxes.directory, "image-records"), sandboxes.podman)
+            self._images = images = Images(store, node.files, node.cluster)
+            node.applier.subscribe(lambda index, effect: images.models_changed(), ModelChanged)
             self.of_models = environments = Environments(
-                sandboxes, node.files, machine, bytes_max=bytes_max, model_network=config.model_network
+                sandboxes, node.files, machine, bytes_max=bytes_max, model_network=config.model_network, images=images
             )
             records = Records(node.files, machine)
             attempts = Attempts(node, sandboxes, environments, cores=cores)
@@ -69,6 +75,8 @@ class UserCode:
             self._tasks.begin(self._sandboxes.remove_leftovers(), "removal of old sandboxes")
         if isinstance(self.of_models, Environments):
             self._tasks.begin(self.of_models.sweep_for_ever(), "sweep of environments")
+        if self._images is not None:
+            self._tasks.begin(self._images.sweep_for_ever(), "sweep of images")
         for trainer in self._trainers:
             trainer.start()
 

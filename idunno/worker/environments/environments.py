@@ -22,6 +22,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.last_lines import LastLines
 from idunno.models import requirements
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind, upstream
 from idunno.models.requirements.indexes import CUDA_NOTICE
 from idunno.models.requirements.stored import StoredRequirements
@@ -46,8 +47,10 @@ from idunno.worker.environments.preferences import CUDA_FOUND, Wanted
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel, can_install
-from idunno.worker.hosting.model_code import ModelCode
+from idunno.worker.hosting.model_code import ModelCode, Unresolvable
+from idunno.worker.images.images import Images
 from idunno.worker.storage import stored_files
+from idunno.worker.storage.model_files import is_of_image
 from idunno.worker.storage.stored_files import STORE_S, on_disk
 
 log = logging.getLogger("idunno.worker")
@@ -71,6 +74,9 @@ class Progress:
         self.notices: list[str] = []
         self.lines.on_lines = self._keep_notice
 
+    def begin(self, step: str) -> None:
+        self.step = step
+
     def _keep_notice(self, lines: list[str]) -> None:
         if CUDA_FOUND in lines and not self.notices:
             self.notices.append(CUDA_NOTICE)
@@ -93,6 +99,7 @@ class Environments(ModelCode):
         bytes_max: int,
         variables: Mapping[str, str] = os.environ,
         model_network: str = "granted",
+        images: Images | None = None,
     ) -> None:
         self.unconfined = sandboxes.unconfined
         self._granted = GrantedNetwork(model_network, sandboxes.unlimited, variables)
@@ -103,6 +110,7 @@ class Environments(ModelCode):
         cache = variables.get(PACKAGE_CACHE)
         self._installed = Installed(Path(cache or sandboxes.directory, FOLDER), bytes_max)
         self._lasting = LastingLists(Path(cache), self._installed) if cache else None
+        self._images = images
         self._is_tidy = False
         self._resolvers, self._unpackers = asyncio.Semaphore(INSTALLERS_MAX), asyncio.Semaphore(INSTALLERS_MAX)
         self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
@@ -136,8 +144,19 @@ class Environments(ModelCode):
             return super().environment(assignment, files, is_first)
         if not self.takes_code_of(assignment.owner):
             raise ModelFailed(refusal(self.unconfined, assignment.owner))
+        if assignment.needs.container:
+            return super().environment(assignment, files, is_first)
         progress = self._progress[assignment.model, assignment.version] = Progress()
         return self.held(files, progress, is_first)
+
+    def image(self, assignment: Assignment, files: Sequence[ModelFile]) -> AbstractAsyncContextManager[str]:
+        architecture = assignment.needs.container
+        if not architecture and not any(map(is_of_image, files)):
+            return super().image(assignment, files)
+        if not architecture or assignment.runtime != WEB or self._images is None:
+            raise Unresolvable("only a web app that requires containers can have an image: use `idunno deploy`")
+        progress = self._progress[assignment.model, assignment.version] = Progress()
+        return self._images.held(files, architecture, progress.begin)
 
     async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
         if assignment.runtime != upstream.KIND:

@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator, Sequence, Set
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from idunno.base.descriptors import sync_file_system
 from idunno.base.errors import NoRoom
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import megabytes
@@ -133,13 +134,7 @@ def _sizes(file: Path) -> dict[str, int]:
 
 
 def _commit(environment: Path, sizes: dict[str, int]) -> None:
-    import ctypes
-
     with open(environment.with_suffix(".new"), "w", encoding="ascii") as file:
         json.dump(sizes, file)
-        file.flush()
-        # One call for the whole disk, because a sync of each of ten thousand files would take
-        # minutes.
-        if ctypes.CDLL(None, use_errno=True).syncfs(file.fileno()) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    sync_file_system(str(environment.parent))
     environment.with_suffix(".new").rename(environment.with_suffix(".json"))

@@ -351,7 +351,7 @@ class ModelHost:
         return self.signature is None or self._must_test_load or has_failed or self.assignment.needs.gpu
 
     async def _register(self) -> None:
-        """Install the model's packages, and make it known to the cache and the loader."""
+        """Install the model's packages or image, and make it known to the cache and the loader."""
         of_kind, files = kind(self.assignment.runtime), await self._files_of(self.assignment)
         if (on_gpu := self.assignment.needs.gpu) and (refusal := why_not_on_gpu(of_kind.name)):
             raise Unresolvable(refusal)
@@ -359,11 +359,11 @@ class ModelHost:
         network = await self._code.network(self.assignment, files)
         if ports := self.restarts.settings.ports:  # a node that refuses them says so before any load
             self._exit_stack.enter_context(self._code.granted_network(self.assignment, ports))
-        environment = await self._exit_stack.enter_async_context(
-            self._code.environment(self.assignment, files, self._load_allowed)
-        )
+        hold = self._exit_stack.enter_async_context
+        environment = await hold(self._code.environment(self.assignment, files, self._load_allowed))
+        image = await hold(self._code.image(self.assignment, files))
         self._shares_cores = of_kind.one_process or on_gpu
-        spec = ProcessSpec(environment, network, of_kind.listens, settings=self.restarts.settings)
+        spec = ProcessSpec(environment, network, of_kind.listens, image=image, settings=self.restarts.settings)
         self.processes.set_up(of_kind, spec, self._code)
         content = f"{of_kind.name} {digest(files)}"
         if environment:  # the wheels are installed in it already

@@ -31,6 +31,10 @@ class ModelCode:
         Raises IdunnoError if the model must not or cannot run here."""
         return nullcontext("")
 
+    def image(self, assignment: Assignment, files: Sequence[ModelFile]) -> AbstractAsyncContextManager[str]:
+        """As `environment`, for the id of its container's image; "": it has no container."""
+        return nullcontext("")
+
     async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
         """None: the model's processes have none. Raises IdunnoError, as `environment` does."""
         return None

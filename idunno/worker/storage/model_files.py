@@ -6,8 +6,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models.images.paths import IMAGE_FOLDER
 from idunno.worker.storage.cache import Cache, Part, Pin
+
+
+def is_of_image(file: ModelFile) -> bool:
+    """Whether it goes into Podman's store, and not into the cache."""
+    return is_private(file.name) and file.path.startswith(IMAGE_FOLDER)
 
 
 class ModelFiles:
@@ -20,6 +27,7 @@ class ModelFiles:
 
     def hold(self, files: Sequence[ModelFile]) -> Callable[[], None]:
         """Call the result when the worker no longer holds the model."""
+        files = [file for file in files if not is_of_image(file)]
         self._parts = [Part(one.path, f"{one.name} version {one.version}", one.size, one.blocks) for one in files]
         return self._cache.want(self._parts)
 

@@ -1,0 +1,140 @@
+"""Gives each version its image, and removes the images that none needs.
+
+Rule 1: An image stays while a host holds it. It also stays while a version with it is in use
+        anywhere, and so across a restart, unless another image needs the room.
+Rule 2: One image is loaded or removed at a time. A version whose image is here does not wait."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from idunno.base.errors import DiskFailed, IdunnoError, NoRoom
+from idunno.base.os_errors import reason
+from idunno.base.tasks import in_thread
+from idunno.coordinator.ports import Log
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models.images.paths import config_path
+from idunno.sandbox.host.limits import DISK_RESERVE, megabytes
+from idunno.sdfs.client.file_client import FileClient
+from idunno.worker.images.store import ImageStore
+from idunno.worker.images.versions import VersionImage, fetch_layer, read_image
+
+log = logging.getLogger("idunno.worker")
+
+COPIES: Final = 3
+"""Of a new layer during a load: ours, Podman's temporary one, and its unpacked files."""
+SWEEP_PAUSE_S: Final = 1.0
+RETRY_S: Final = 10.0
+READ_S: Final = 30.0
+
+
+class Images:
+    """The images of a worker's versions."""
+
+    def __init__(self, store: ImageStore, files: FileClient, cluster: Log) -> None:
+        self._store, self._files, self._cluster = store, files, cluster
+        self._held: list[str] = []  # an id for each host
+        self._lock, self._changed = asyncio.Lock(), asyncio.Event()
+
+    @asynccontextmanager
+    async def held(
+        self, files: Sequence[ModelFile], architecture: str, on_step: Callable[[str], None]
+    ) -> AsyncIterator[str]:
+        """The id of a version's image, which Podman has until the exit. Raises IdunnoError."""
+        image = await read_image(self._files, files, architecture)
+        self._held.append(image.id)
+        try:
+            if not self._has(image):
+                await self._load(image, on_step)
+            yield image.id
+        finally:
+            self._held.remove(image.id)
+            self._changed.set()
+
+    def models_changed(self) -> None:
+        if self._unheld():
+            self._changed.set()
+
+    async def sweep_for_ever(self) -> None:
+        if not await in_thread(self._store.folder.exists):  # this node has never had an image
+            await self._changed.wait()
+        while True:
+            self._changed.clear()
+            try:
+                await self.sweep()
+            except (IdunnoError, OSError) as error:
+                log.warning("unused images not removed", extra={"error": str(error)})
+                await asyncio.sleep(RETRY_S)
+                continue
+            await asyncio.sleep(SWEEP_PAUSE_S)
+            await self._changed.wait()
+
+    async def sweep(self) -> None:
+        """Remove what no version needs. Raises IdunnoError, OSError."""
+        async with self._lock:
+            await self._store.tidy()
+        if not self._unheld():
+            return
+        machine = await self._cluster.read(READ_S)  # a node that has just started knows no model yet
+        async with self._lock:
+            used = _paths_in_use(machine)
+            await self._store.remove([image for image in self._unheld() if config_path(image) not in used])
+
+    def _has(self, image: VersionImage) -> bool:
+        return self._store.loaded.get(image.id) == image.layers
+
+    def _unheld(self) -> list[str]:
+        return [image for image in self._store.loaded if image not in self._held]
+
+    async def _load(self, image: VersionImage, on_step: Callable[[str], None]) -> None:
+        """After an error, the sweep removes what is left."""
+        on_step("waiting for another image" if self._lock.locked() else "")
+        try:
+            async with self._lock:
+                await self._store.tidy()
+                if self._has(image):
+                    return
+                await self._make_room(image)
+                await self._fetch_missing(image, on_step)
+                if image.id not in self._store.loaded:  # else only its blocks differ
+                    on_step("unpacking the image")
+                    await self._store.add(image)
+                await self._store.tidy()
+        except OSError as error:
+            raise DiskFailed(f"the worker cannot store the image ({reason(error)}): see `idunno doctor`") from error
+        finally:
+            on_step("")
+
+    async def _make_room(self, image: VersionImage) -> None:
+        """Raises NoRoom."""
+        if await self._store.free_bytes() < self._needed_bytes(image):
+            await self._store.remove(self._unheld())
+        needed, free = self._needed_bytes(image), await self._store.free_bytes()
+        if free < needed:
+            raise NoRoom(
+                f"loading the image needs {megabytes(needed)} of free disk space, and the worker has "
+                f"{megabytes(free)}: free some, or make the image smaller"
+            )
+
+    def _needed_bytes(self, image: VersionImage) -> int:
+        return COPIES * sum(layer.size for layer in self._store.missing(image)) + DISK_RESERVE
+
+    async def _fetch_missing(self, image: VersionImage, on_step: Callable[[str], None]) -> None:
+        layout, missing = self._store.layout, self._store.missing(image)
+        await in_thread(layout.create)
+        for number, layer in enumerate(missing, 1):
+            size = f" ({megabytes(layer.size)})" if layer.size >= 10**6 else ""
+            on_step(f"fetching layer {number} of {len(missing)}{size}")
+            await fetch_layer(self._files, image.files[layer], layer.digest, layout.blob(layer.digest))
+
+
+def _paths_in_use(machine: ClusterStateMachine) -> set[str]:
+    """The paths of all files of the container versions that serve, are about to, or run a job."""
+    models = {record.model for record in machine.registry.all_versions() if record.needs.container}
+    versions = [record for model in models for record in machine.versions_in_use(model)]
+    return {file.path for record in versions for file in record.files}
