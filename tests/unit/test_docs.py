@@ -8,7 +8,7 @@ from pathlib import Path
 
 from idunno.cli.commands.docs import locate, pages
 from idunno.ipc.spawn import INHERITED
-from idunno.worker.environments import pip_settings
+from idunno.models.requirements import pip_settings
 
 ROOT = Path(__file__).parents[2]
 FOLDERS = ("idunno", "tests", "bench", "examples", "scripts", "deploy", "docs")

@@ -96,6 +96,26 @@ def packages_of(
     )
 
 
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What an app says about its packages, for an installer other than the workers'."""
+
+    chosen: Path | None
+    note: str
+    imported: set[str]
+    """With slashes for dots."""
+    models: Mapping[str, Path]
+
+
+def survey(root: Path, files: Sequence[ModelFile], modules: Sequence[str], options: ProjectOptions) -> Survey:
+    """`modules`: those of the app, beginning with its own. Raises InvalidArgument, OSError."""
+    project = _Project(root, modules[0] if modules else "", files, modules, is_discovered=True)
+    project.is_searched = True
+    chosen = _choose_list(project, options)
+    note = _choice(chosen or "its imports", project.ignored_lists(chosen))
+    return Survey(chosen, note, project.imported(has_list=chosen is not None), project.models)
+
+
 class _Project:
     """What is deployed, before its packages are chosen."""
 
@@ -286,11 +306,11 @@ class _Unselected:
 
     def supply(self, draft: StoredList, needed: set[str]) -> None:
         """Add those of them that are needed (rule 2). Raises InvalidArgument."""
-        lacking = set(map(_library, needed)) - _libraries_in(draft.lines)
+        lacking = set(map(library_of, needed)) - _libraries_in(draft.lines)
         for name, by_flag in self.entries.items():
-            if _library(name) not in lacking:
+            if library_of(name) not in lacking:
                 continue
-            lacking.remove(_library(name))
+            lacking.remove(library_of(name))
             releases = {frozenset(one.requirement for one in entries) for entries in by_flag.values()}
             if draft.options.lock and len(releases) > 1:
                 why = f"the project uses {name}, of which {self.file} has several releases"
@@ -344,7 +364,7 @@ def _imported(
 
 def _add_well_known(draft: StoredList, names: set[str], *, has_list: bool) -> None:
     needed, listed = {IMPORTS[name] for name in names & IMPORTS.keys()}, _libraries_in(draft.lines)
-    if added := sorted(name for name in needed if _library(name) not in listed):
+    if added := sorted(name for name in needed if library_of(name) not in listed):
         old = ((re.match(pin, line.lower()), its) for pin, its in TENSORFLOWS.items() for line in draft.lines)
         tensorflow = next((match.expand(its) for match, its in old if match), "tensorflow")
         added = [tensorflow if name == "tensorflow" else name for name in added]
@@ -354,12 +374,12 @@ def _add_well_known(draft: StoredList, names: set[str], *, has_list: bool) -> No
         draft.notes.append(f"no package is guessed for {some_of(unknown)}: list the packages in {REQUIREMENTS}")
 
 
-def _library(package: str) -> str:
+def library_of(package: str) -> str:
     return _VARIANT.sub("", package)
 
 
 def _libraries_in(lines: Iterable[str]) -> set[str]:
-    return {_library(name_of(line.removeprefix(CONSTRAINT) if line.endswith(NEVER) else line)) for line in lines}
+    return {library_of(name_of(line.removeprefix(CONSTRAINT) if line.endswith(NEVER) else line)) for line in lines}
 
 
 def _cuda_notice(lines: Sequence[str]) -> list[str]:

@@ -57,7 +57,7 @@ def requirements_txt(file: Path) -> PackageList:
 
 
 def pip_lines(lines: Sequence[str], file: Path) -> Iterator[Listed]:
-    for line in _one_option_each(lines):
+    for line in one_option_each(lines):
         option, value = re.findall(r"^(--[\w-]+|-\w|)[\s=]*(.*)", line)[0]
         if option in INCLUDES:
             yield Listed(option, source=file.parent / value.strip("'\"").replace("\\", "/"))
@@ -73,7 +73,7 @@ def pip_lines(lines: Sequence[str], file: Path) -> Iterator[Listed]:
             raise InvalidArgument(f"{file}: {option[:40]} is not supported, because workers use their own pip settings")
 
 
-def _one_option_each(lines: Sequence[str]) -> Iterator[str]:
+def one_option_each(lines: Sequence[str]) -> Iterator[str]:
     for line in lines:
         has_options = line.startswith("-") and not line.startswith(("-e", "--editable"))
         yield from re.split(r"\s+(?=--?[a-z])", line) if has_options else [line]

@@ -116,6 +116,12 @@ def commands_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> Itera
         yield Command(recipe, *target, working, server, exported, [one for one in steps if one is not step])
 
 
+def steps_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> list[Step]:
+    """All programs that a recipe's command runs."""
+    shell = Shell({**recipe.env, **env}, partial(_shell_script, folder, recipe))
+    return list(shell.steps(recipe.source, recipe.entrypoint + recipe.command))
+
+
 def _on_its_image(folder: Folder, service: Recipe) -> Recipe:
     """A service with what it takes from its Dockerfile to find its command and files."""
     if service.dockerfile not in folder.files:

@@ -183,7 +183,7 @@ def _of_other_files(declared: Declarations) -> Iterator[Difference]:
         directory, base = posixpath.split(name)
         if directory not in above and not directory.startswith("deploy"):
             continue
-        if base in ("packages.txt", "Aptfile", "apt.txt") and (packages := lines_of(folder.text(name))):
+        if base in programs.SYSTEM_LISTS and (packages := lines_of(folder.text(name))):
             yield _not_installed(name, packages)
         elif declared.choice.command is None or base == "fly.toml":
             signs = (sign for pattern, sign in _UNREAD_FILES.items() if re.fullmatch(pattern, base))
@@ -191,9 +191,13 @@ def _of_other_files(declared: Declarations) -> Iterator[Difference]:
                 yield _plain(f"{name}: it is not read: if it starts the app, write that command into a Procfile")
 
 
-def _of_code(name: str, text: str, choice: Choice, given: Given) -> Iterator[Difference]:
+def websockets_in(name: str, text: str) -> Iterator[str]:
     for found in WEBSOCKET.finditer(text):
-        yield _plain(f"{name}: `{found[0].strip()}` is not served: a WebSocket request gets 501")
+        yield f"{name}: `{found[0].strip()}` is not served: a WebSocket request gets 501"
+
+
+def _of_code(name: str, text: str, choice: Choice, given: Given) -> Iterator[Difference]:
+    yield from map(_plain, websockets_in(name, text))
     if patch := re.search(r"\b(monkey\.patch_all|eventlet\.monkey_patch)\(", text):
         yield _plain(f"{name}: `{patch[1]}()` does nothing, because idunno needs real threads")
     if choice.script and "WERKZEUG_RUN_MAIN" in text and "WERKZEUG_RUN_MAIN" not in given.variables:

@@ -27,7 +27,7 @@ from idunno.models.projects import scripts, sending, starting
 from idunno.models.projects.apps import App, json_routes
 from idunno.models.projects.declarations import Declarations
 from idunno.models.projects.differences import Given, differences
-from idunno.models.projects.folder import TESTS, Folder, Import, joined, parents
+from idunno.models.projects.folder import TESTS, Folder, joined, parents
 from idunno.models.projects.starting import Choice
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.supplied import names_in
@@ -49,10 +49,9 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     modules = _modules(declared, [*env.values(), *re.findall(r"[\w.]+", secrets)])
     used = _used(folder, modules)
     code = CodePaths({name: folder.tree(name) for name in used})
-    marked = CodePaths({f"{_BY_FILE}/{name}": folder.tree(name) for name in modules})
+    marked = _marked(folder, modules)
 
-    needs = [need for entry in _entries(declared) for need in folder.imported(entry)[1]]
-    launch = _launch(folder, app, needs, marked, declared.python_path())
+    launch = _launch(declared, marked)
     # The name's settings may change, so they hide a difference only where it is shown.
     in_env_file = re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)
     variables = {*settings.env, *options.env, *options.access.secret_names, *in_env_file}
@@ -103,6 +102,17 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         installed_lists=declared.installed_lists(),
     )
     return found, launch
+
+
+def launch_of(declared: Declarations, env: Mapping[str, str]) -> tuple[Launch, list[str]]:
+    """How an app starts, and the modules that it runs. Raises InvalidArgument, OSError."""
+    modules = _modules(declared, list(env.values()))
+    launch = _launch(declared, _marked(declared.folder, modules))
+    return replace(launch, start=_start(declared.choice, launch)), modules
+
+
+def _marked(folder: Folder, modules: Sequence[str]) -> CodePaths:
+    return CodePaths({f"{_BY_FILE}/{name}": folder.tree(name) for name in modules})
 
 
 def _entries(declared: Declarations) -> list[str]:
@@ -171,8 +181,10 @@ def _start(choice: Choice, launch: Launch) -> Start:
     return start
 
 
-def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths, python_path: Sequence[str]) -> Launch:
+def _launch(declared: Declarations, code: CodePaths) -> Launch:
     """The module's name follows from its imports, and the working directory from its paths."""
+    folder, app, python_path = declared.folder, declared.app, declared.python_path()
+    needs = [need for entry in _entries(declared) for need in folder.imported(entry)[1]]
     module = app.file.removesuffix(".py").removesuffix("/__init__")
     if any(not one.name for one in needs):
         raise InvalidArgument(f"{folder.root} is a package with relative imports: deploy the folder above it")

@@ -9,6 +9,7 @@ from typing import Final
 
 from idunno.models.starts.shell import ASSIGNMENT, Words
 
+SYSTEM_LISTS: Final = ("packages.txt", "Aptfile", "apt.txt")
 _HOUSEKEEPING: Final = re.compile(
     r"(useradd|adduser|groupadd|addgroup|usermod|chown|chmod|set|cd|ls|pwd|sleep|wait|exit|true|trap|case|test|\[\[?|:)( .*)?"
     r"|(echo|printf)\b[^>]*|\S+ --version|\S+ cache (purge|clean|clear).*"

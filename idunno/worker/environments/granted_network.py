@@ -14,11 +14,11 @@ from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.models.hosted.access import PORTS_VARIABLE, port_list
 from idunno.models.kinds import kind
+from idunno.models.requirements.pip_settings import NAME_SERVICE
 from idunno.sandbox.child.name_relay import DNS_PORT
 from idunno.sandbox.host.port_claims import GRANTED, PortClaimed, claimed
 from idunno.scheduler.core.common.messages import Assignment, NetworkFor
 from idunno.worker.core.process_spec import Network
-from idunno.worker.environments.pip_settings import NAME_SERVICE
 from idunno.worker.hosting.model_code import Unresolvable
 
 RESOLVER_VARIABLES: Final = {"RES_OPTIONS": "use-vc", "GRPC_DNS_RESOLVER": "native"}

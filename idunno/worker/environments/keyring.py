@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote, urlsplit
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.base.tasks import RUN_MODULE, start_process
-from idunno.worker.environments.pip_settings import PipSettings
+from idunno.models.requirements.pip_settings import PipSettings
 
 PROVIDER: Final = "PIP_KEYRING_PROVIDER"
 COMMANDS: Final = {"subprocess": ("keyring",), "import": (*RUN_MODULE, "keyring")}

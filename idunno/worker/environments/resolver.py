@@ -39,12 +39,12 @@ from idunno.models.requirements import (
 from idunno.models.requirements.indexes import fingerprint
 from idunno.models.requirements.install_options import InstallOptions
 from idunno.models.requirements.lines import name_of
+from idunno.models.requirements.pip_settings import PipSettings, pip_settings
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.environments.hashes import wrong_hash
 from idunno.worker.environments.keyring import with_passwords
-from idunno.worker.environments.pip_settings import PipSettings, pip_settings
 from idunno.worker.environments.preferences import REFUSAL, Wanted
 from idunno.worker.environments.wheel_lists import PLATFORM, Wheel
 from idunno.worker.hosting.model_code import Unresolvable

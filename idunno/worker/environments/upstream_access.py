@@ -15,9 +15,9 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.kinds.upstream import CA_VARIABLE, FILE, FILE_BYTES_MAX, Upstream
+from idunno.models.requirements.pip_settings import NAME_SERVICE
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.process_spec import Network
-from idunno.worker.environments.pip_settings import NAME_SERVICE
 from idunno.worker.hosting.model_code import Unresolvable
 
 _is_key: Final = re.compile(r"[!-~]{8,4096}").fullmatch

@@ -13,10 +13,10 @@ import pytest
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.ipc.last_lines import LastLines
 from idunno.models.requirements import FIT, read_requirements, with_preferences
+from idunno.models.requirements.pip_settings import pip_settings
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.keyring import with_passwords
-from idunno.worker.environments.pip_settings import pip_settings
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, installed, worker

@@ -33,13 +33,13 @@ class PipSettings(NamedTuple):
         return [place for name in names for place in self.variables.get(name, "").split()]
 
 
-def pip_settings(variables: Mapping[str, str]) -> PipSettings:
-    """`variables`: those of the node. Raises InvalidArgument for a configuration that pip cannot
-    read."""
+def pip_settings(variables: Mapping[str, str], whose: str = "the worker's") -> PipSettings:
+    """`variables`: those of the node or client. Raises InvalidArgument for a configuration that pip
+    cannot read."""
     home = variables.get("HOME") or os.path.expanduser("~")
     named = [(name[4:], value) for name, value in variables.items() if name.startswith("PIP_") and value]
     settings = dict(DEFAULTS)
-    for name, value in [*_configured(_files(variables, home)), *named]:
+    for name, value in [*_configured(_files(variables, home), whose), *named]:
         key = name.lower().replace("_", "-").replace("default-timeout", "timeout")
         if key in TAKEN:
             settings[key] = " ".join(home + one[1:] if one.startswith("~/") else one for one in value.split())
@@ -66,13 +66,11 @@ def _files(variables: Mapping[str, str], home: str) -> list[str]:
     return [*shared, "/etc/pip.conf", *([] if os.path.exists(named) else own), f"{sys.prefix}/pip.conf", named]
 
 
-def _configured(files: list[str]) -> list[tuple[str, str]]:
+def _configured(files: list[str], whose: str) -> list[tuple[str, str]]:
     parser = configparser.RawConfigParser()
     for file in files:
         try:
             parser.read(file, encoding="utf-8-sig")
         except (configparser.Error, UnicodeDecodeError):  # its text would quote a line, and so a password
-            raise InvalidArgument(
-                f"the worker's {file} is not a valid pip configuration: see `pip config list`"
-            ) from None
+            raise InvalidArgument(f"{whose} {file} is not a valid pip configuration: see `pip config list`") from None
     return [one for part in ("global", "install", "download") if part in parser for one in parser.items(part)]

@@ -1,0 +1,1 @@
+"""The Dockerfile for a project that has none. `writing.py` puts its parts together."""

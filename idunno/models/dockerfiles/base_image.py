@@ -1,0 +1,112 @@
+"""Chooses the Python and the system packages of an image."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
+from idunno.models.dockerfiles import libraries
+from idunno.models.dockerfiles.listing import Listing
+from idunno.models.dockerfiles.project import Project
+from idunno.models.dockerfiles.serving import Serving
+from idunno.models.kinds.releases import numbers_of
+from idunno.models.packages.choosing import library_of
+from idunno.models.projects.declarations import declared_pythons
+from idunno.models.projects.folder import Folder, joined
+from idunno.models.requirements.lines import name_of
+from idunno.models.starts import programs, pythons
+from idunno.models.starts.shell import lines_of
+
+_MINORS: Final = range(5, 30)
+_DEBIAN_NAME: Final = re.compile(r"[a-z0-9][a-z0-9+.*-]+(:\w+)?([=/][\w.+:~*-]+)?", re.ASCII)
+_TYPE_PARAMETERS: Final = re.compile(r"(?m)^[ \t]*(type \w+(\[.*\])? *=|(async def|def|class) \w+\[)")
+_RUNS_PROGRAMS: Final = re.compile(r"subprocess|\bos\.(system|popen)\(|\bwhich\(")
+
+
+def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
+    """Of the releases that the project allows, the nearest to this one. Raises InvalidArgument."""
+    if given := project.options.python:
+        if not re.fullmatch(r"3\.[0-9]{1,2}(\.[0-9]{1,2})?", given):
+            raise InvalidArgument(f"--python takes a version such as 3.12, not {given[:40]!r}")
+        return given
+    declared = {project.manifest.source: project.manifest.python}
+    declared |= declared_pythons(project.folder, joined(serving.places[0], "_"))
+    declared |= listing.pythons
+    implied = {name: ">=3.12" for name in serving.modules if has_newer_syntax(project.folder, name)}
+    implied |= dict(_limits_of_pins([*listing.packages, *listing.preferred]))
+
+    allowed = [f"3.{minor}" for minor in sorted(_MINORS, key=lambda minor: abs(minor - sys.version_info.minor))]
+    reason = ""
+    for source, wanted in (declared | implied).items():
+        if narrowed := [one for one in allowed if pythons.allows(wanted, one)]:
+            reason = source if narrowed[0] != allowed[0] else reason
+            allowed = narrowed
+        elif source in declared:
+            project.warnings.append(f"{source}: its Python {wanted} is not used: `--python` chooses the version")
+    if reason:
+        project.notes.append(f"it gets Python {allowed[0]}, because of {reason}; `--python` changes that")
+    return allowed[0]
+
+
+def has_newer_syntax(folder: Folder, module: str) -> bool:
+    """Whether a module seems to fail to parse only because it is written for Python 3.12."""
+    if sys.version_info[1] >= 12 or folder.tree(module).body or module not in folder.invalid:
+        return False
+    is_nested = re.match(r"f-string(: unmatched '[(\[]| expression part)", folder.invalid[module])
+    return bool(is_nested or _TYPE_PARAMETERS.search(folder.text(module)))
+
+
+def _limits_of_pins(lines: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """An old release has no wheel for a new Python, and seldom compiles for it."""
+    for line in lines:
+        if pin := re.fullmatch(r"[\w.-]+ *== *([\d.]+)(\+\w+)?", line):
+            firsts = libraries.FIRST_WHEELS.get(library_of(name_of(line)), ())
+            if later := [at for at, first in enumerate(firsts) if [*numbers_of(pin[1]), 0] < numbers_of(first)]:
+                yield line, f"<3.{8 + later[0]}"
+
+
+def system_packages(project: Project, serving: Serving, listing: Listing) -> list[str]:
+    """Raises InvalidArgument, OSError."""
+    packages = []
+    for source, name in _declared(project, serving):
+        if _DEBIAN_NAME.fullmatch(name):
+            packages.append(libraries.RENAMED.get(name, name))
+        elif source == "--apt":
+            raise InvalidArgument(f"--apt takes the name of a Debian package, such as ffmpeg, not {name[:80]!r}")
+        else:
+            project.warnings.append(f"{source}: {name[:80]!r} is not installed: it is no name of a Debian package")
+    implied = {name: why for why, names in _implied(project, serving, listing) for name in names.split()}
+    if added := [name for name in implied if name not in packages]:
+        reasons = some_of(sorted({implied[name] for name in added}))
+        project.notes.append(f"system packages for {reasons}: {', '.join(added)}; `--apt` adds others")
+    return sorted({*packages, *added})
+
+
+def _declared(project: Project, serving: Serving) -> Iterator[tuple[str, str]]:
+    yield from (("--apt", name.strip()) for names in project.options.apt for name in names.split(","))
+    yield from ((project.manifest.source, name) for name in project.manifest.system_packages)
+    for words in serving.recipe.build_steps:
+        yield from ((serving.recipe.source, name) for name in programs.system_packages(words))
+    for file in (joined(place, base) for place in serving.places for base in programs.SYSTEM_LISTS):
+        for line in lines_of(project.folder.text(file)) if file in project.folder.files else ():
+            names = [line.partition("://")[0] + "://..."] if "://" in line else line.partition("#")[0].split()
+            yield from ((file, name) for name in names)
+
+
+def _implied(project: Project, serving: Serving, listing: Listing) -> Iterator[tuple[str, str]]:
+    """Each reason, with its packages."""
+    for packages, users in libraries.SYSTEM_PACKAGES.items():
+        yield from ((name, packages) for name in users.split() if name in listing.names)
+    if listing.needs_git:
+        yield "packages from Git", "git"
+    words = set(serving.words)
+    for text in map(project.folder.text, serving.modules):
+        if _RUNS_PROGRAMS.search(text):
+            words.update(re.findall(r"""["'](?:/usr/bin/)?([\w-]+)(?=["' ])""", text))
+        if "gradio" in listing.names and re.search(r"\.(Audio|Video)\(", text):
+            yield "gradio", "ffmpeg"
+    yield from ((f"the program {name}", its) for name, its in libraries.PROGRAMS.items() if name in words)

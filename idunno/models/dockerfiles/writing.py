@@ -1,0 +1,191 @@
+"""Writes the Dockerfile of a project: system packages, Python packages, large files, then code."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import one_line, some_of
+from idunno.models.dockerfiles import libraries, syntax
+from idunno.models.dockerfiles.base_image import choose_python, system_packages
+from idunno.models.dockerfiles.index_access import INDEX, IndexAccess, index_access
+from idunno.models.dockerfiles.installing import installation, run_with_index
+from idunno.models.dockerfiles.layers import data_layers
+from idunno.models.dockerfiles.listing import Listing, list_packages
+from idunno.models.dockerfiles.manifests import manifest_of
+from idunno.models.dockerfiles.project import Project
+from idunno.models.dockerfiles.serving import Serving, choose_serving
+from idunno.models.dockerfiles.syntax import APP, in_app
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.projects.commands import recipes_in
+from idunno.models.projects.differences import websockets_in
+from idunno.models.projects.folder import Folder, joined
+from idunno.models.runs.options import ProjectOptions
+from idunno.models.starts import programs
+from idunno.models.starts.credentials import is_credential, redacted
+
+
+@dataclass(frozen=True, slots=True)
+class WrittenDockerfile:
+    """A Dockerfile, and what its build needs."""
+
+    text: str
+    notes: list[str]
+    warnings: list[str]
+    workers: int
+    """The worker processes that its command asks for; 0: it does not say."""
+    secrets: dict[str, bytes] = field(repr=False)
+    """The content of each build secret, by its id."""
+    hidden: tuple[str, ...] = field(repr=False)
+    """The credentials among them, which the build's output must not show."""
+
+
+def write_dockerfile(
+    folder: Path, options: ProjectOptions, context: Mapping[str, int] | None = None
+) -> WrittenDockerfile:
+    """`context`: the size of each file that the build gets; by default, all that are not hidden.
+
+    Raises InvalidArgument, OSError."""
+    scanned = Folder(folder)
+    scanned.check_complete()
+    if context is None:
+        context = {name: path.stat().st_size for name, path in scanned.files.items()}
+    try:
+        options = replace(options, path=options.path or str(folder))
+        return _written(Project(scanned, options, manifest_of(scanned), context))
+    except RecursionError:
+        raise InvalidArgument(f"{folder} has code that is nested too deeply to be read: name it in {IGNORE}") from None
+
+
+def _written(project: Project) -> WrittenDockerfile:
+    serving = choose_serving(project)
+    listing = list_packages(project, serving)
+    base = f"python:{choose_python(project, serving, listing)}-slim"
+    access = index_access(project, "\n".join(listing.texts.values()), os.environ)
+    packages = installation(project, serving, listing, access)
+    withheld = [name for name in packages.withheld if name in project.context]
+    layers = data_layers(project.context, withheld)
+    apart = [*withheld, *(name for layer in layers for name in layer)]
+
+    lines = [
+        *_code_stage(base, apart),
+        f"FROM {base}",
+        "ENV PYTHONUNBUFFERED=1 PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore",
+        *_system_layer(system_packages(project, serving, listing), access),
+        syntax.workdir(""),
+        *packages.before,
+        *(line for layer in layers for line in syntax.copy(layer)),
+        f"COPY --from=code {APP} ." if apart else "COPY . .",
+        *packages.after,
+        *_start(project, serving, listing, access),
+    ]
+    if withheld:
+        project.notes.append(f"{some_of(withheld)} has credentials, so pip reads it, but the image does not have it")
+    warnings = [*project.warnings, *_differences(project, serving)]
+    return WrittenDockerfile(
+        "".join(f"{line}\n" for line in lines),
+        list(dict.fromkeys(map(one_line, project.notes))),
+        list(dict.fromkeys(map(one_line, warnings))),
+        serving.workers,
+        access.secrets | packages.lists,
+        tuple(sorted(filter(None, access.hidden), key=len, reverse=True)),
+    )
+
+
+def _code_stage(base: str, apart: list[str]) -> list[str]:
+    """Only recent builders have `COPY --exclude`."""
+    if not apart:
+        return []
+    return [
+        "# The project without its large files, which get their own layers, and without credentials.",
+        f"FROM {base} AS code",
+        f"COPY . {APP}",
+        syntax.run([shlex.join(["rm", "-rf", *map(in_app, apart)])]),
+        "",
+    ]
+
+
+def _system_layer(packages: list[str], access: IndexAccess) -> list[str]:
+    if not packages:
+        return []
+    commands = syntax.apt_install(packages)
+    return [run_with_index(commands, [INDEX]) if access.has_proxy else syntax.run(commands)]
+
+
+def _start(project: Project, serving: Serving, listing: Listing, access: IndexAccess) -> Iterator[str]:
+    if variables := _variables(project, serving, listing):
+        yield syntax.env(variables)
+    if serving.directory:
+        yield syntax.workdir(serving.directory)
+    if steps := list(_build_steps(project, serving)):
+        yield run_with_index(steps, list(access.secrets))
+    yield syntax.cmd(serving.command)
+
+
+def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str, str]:
+    variables: dict[str, str] = {}
+    for library in sorted(listing.names):
+        variables |= libraries.VARIABLES.get(library, {})
+    # As if the package in src/ were installed.
+    sources = [joined(one, "src") for one in serving.places if project.has_folder(joined(one, "src"))]
+    sources = [one for one in sources if joined(one, "__init__.py") not in project.context]
+    if path := dict.fromkeys([*serving.path, *sources]):
+        variables["PYTHONPATH"] = ":".join(map(in_app, path))
+
+    given = {"PORT", *project.options.env, *project.options.access.secret_names}
+    for declared in (project.manifest, serving.recipe):
+        for name, value in declared.env.items():
+            if name in given:
+                continue
+            is_literal = value and value.isprintable() and "$" not in value and re.fullmatch(r"\w+", name, re.ASCII)
+            if is_literal and not is_credential(name, value):
+                variables[name] = value
+            else:
+                how = f"if the app needs it, add --secret {shlex.quote(name)}"
+                project.warnings.append(f"{declared.source}: the variable {name} is not set: {how}")
+    return variables
+
+
+def _build_steps(project: Project, serving: Serving) -> Iterator[str]:
+    """The rest of a platform's build command, such as `python train.py`."""
+    for words in serving.recipe.build_steps:
+        if words[0] != "cd" and (programs.system_packages(words) or programs.is_housekeeping(words, ())):
+            continue
+        line = " ".join(words)
+        if re.search(r"[$`|]|(^| )\d?[<>]", line) or redacted(line) != line:
+            project.warnings.append(f"{serving.recipe.source}: `{redacted(line)}` is not run: write a Dockerfile")
+        else:
+            yield shlex.join(("bash", *words) if words[0].endswith(".sh") else words)
+
+
+def _differences(project: Project, serving: Serving) -> Iterator[str]:
+    """What the project declares or needs, and its container lacks."""
+    folder, recipe = project.folder, serving.recipe
+    for name in project.manifest.unapplied:
+        yield f"{project.manifest.source}: `{name}` is not applied"
+    for companion in recipe.companions:
+        yield f"{recipe.source}: `{redacted(companion)}` is not started"
+    for volume in recipe.volumes:
+        yield f"{recipe.source}: the volume {volume} is not mounted, and what the app writes ends with its process"
+    for file in () if project.options.env_file else recipe.env_files:
+        yield f"{recipe.source}: the variables in {file} are not set: add `--env-file`"
+    for other in recipes_in(folder):
+        if other.error:
+            yield f"{other.source}: nothing of it is applied, because it cannot be read ({other.error})"
+        elif other.kind == "image":
+            yield f"{other.source}: it is not used: deploy its folder, or build it and deploy `image:NAME`"
+    if "streamlit" in serving.words:
+        yield "Streamlit's page needs a WebSocket, so it stays empty: a WebSocket request gets 501"
+    for name in serving.modules:
+        text = folder.text(name)
+        yield from websockets_in(name, text)
+        if re.search(r"\bbentoml\.(\w+\.(get|load_model)|models\.BentoModel)\(", text):
+            yield f"{name}: the image lacks BentoML's model store: load the model from a file of the project"
+        is_script = os.path.basename(name) in map(os.path.basename, serving.words)
+        if is_script and re.search(r"(?m)^[^#\n]*\.run\(.*\bdebug *= *True", text):
+            yield f"{name}: `debug=True` shows tracebacks and a console to callers: remove it, or add `--command`"

@@ -1,0 +1,65 @@
+"""Finds the scripts that bring their own server, such as Gradio's. Only a container runs them."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from idunno.models.projects.apps import APPS_MAX, ASIDE
+from idunno.models.projects.folder import TESTS, Folder
+
+_SIGNS: Final = {
+    "bentoml": r"^@(bentoml\.)?service\b|\bbentoml\.(legacy\.)?Service\(",
+    "litserve": r"\bLitServer\(",
+    "gradio": r"\.launch\(|^(demo\s*=|with .* as demo:)",
+    "streamlit": r"\b(st|streamlit)\.(?!cache|secrets|session_state)\w",
+    "aiohttp": r"\brun_app\(|\bTCPSite\(",
+    "tornado": r"\.listen\(",
+    "dash": r"\.run(_server)?\(",
+    "cherrypy": r"\bquickstart\(|\bengine\.start\(",
+    "http.server": r"\.serve_forever\b",
+}
+"""By library: the code that starts its server. Patterns also read the code of a newer Python."""
+_USUAL_NAME: Final = re.compile(r"(?i)(.*/)?((streamlit_|gradio_)?app|main|home|server|service)\.py")
+
+
+class OwnServer(NamedTuple):
+    """A script, and the library whose server it starts."""
+
+    file: str
+    library: str
+
+
+def servers_in(folder: Folder) -> list[OwnServer]:
+    names = (name for name in folder.files if name.endswith(".py") and not TESTS.search(name))
+    return [one for name in names for one in _server_of(folder, name)][:APPS_MAX]
+
+
+def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
+    """The servers between which nothing decides."""
+    imported = {name for one in servers for name in folder.imported(one.file)[0][1:]}
+    signs: list[Callable[[OwnServer], object]] = [
+        lambda one: not ASIDE.search(one.file),
+        lambda one: one.file not in imported and "/pages/" not in f"/{one.file}",
+        lambda one: one.library not in ("gradio", "streamlit"),  # beside an API, these are its clients
+        lambda one: not posixpath.dirname(one.file),
+        lambda one: _USUAL_NAME.fullmatch(one.file),
+    ]
+    for sign in signs:
+        servers = list(filter(sign, servers)) or servers
+    return list(servers)
+
+
+def _server_of(folder: Folder, name: str) -> Iterator[OwnServer]:
+    text = re.sub(r"(?m)^[ \t]*#.*", "", folder.text(name))
+    for library, sign in _SIGNS.items():
+        if not re.search(sign, text, re.MULTILINE):
+            continue
+        # Gradio's interface is often built in another module than the one that launches it.
+        modules = folder.imported(name)[0] if library == "gradio" else [name]
+        imports = re.compile(rf"(?m)^[ \t]*(from |import (.*, *)?){re.escape(library)}\b")
+        if any(imports.search(folder.text(one)) for one in modules):
+            yield OwnServer(name, library)
+            return
