@@ -37,7 +37,7 @@ from idunno.membership.core.messages import State
 from idunno.node.admin_parts import AdminParts
 from idunno.node.directory.config import NodeConfig, parse_address
 from idunno.node.members.discovery import MEET_S, ask_seed, ask_until_answered, meet_newcomers
-from idunno.node.members.introduction import REFUSALS, catch_up, introduce
+from idunno.node.members.introduction import REFUSALS, catch_up
 from idunno.node.platform import Platform
 from idunno.node.stop_steps import STEP_S, StopSteps
 from idunno.wire.calls import Call, Empty, Lane
@@ -379,7 +379,9 @@ class Node(AdminParts):
         await catch_up(self.driver, self.coordinator)
         config = self.config
         command = UpdateNode(self.me, config.address, self.boot, self._cores.slots, config.zone, VERSION)
+        if self.user_code.containers is not None:
+            await self.user_code.containers.start()
         try:
-            await introduce(command, self.resources, self.coordinator, self.applier, self._caught_up)
+            await self.introduction.run(command, self._caught_up)
         except REFUSALS as error:
             self.fail(error)

@@ -57,6 +57,7 @@ from idunno.node.gateway.serving import Serving
 from idunno.node.members.clones import CloneGuard
 from idunno.node.members.cluster_keys import ClusterKeys
 from idunno.node.members.early_failures import EarlyFailureDetector
+from idunno.node.members.introduction import Introduction
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.members.recovered_cluster import RecoveredCluster
 from idunno.node.members.self_fencing import SelfFencing
@@ -265,8 +266,9 @@ class Parts:
         self.resources = Resources(
             checked_labels(config.labels), config.cores or platform.cores, platform.memory_bytes, devices
         )
+        self.introduction = Introduction(self.resources, self.coordinator, applier)
         self.user_code = UserCode(
-            self.context, config, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
+            self.context, config, self.introduction, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
         )
         replays = ReplayService(self.context)
         RefusalService(self.context)

@@ -198,6 +198,6 @@ class Proofs:
             or record.is_upstream  # only some nodes may have its key
             or (code.unconfined and runs_code(record.runtime) and not is_admins)
             or (ports_of(record) and code.network_for not in (("all", "admins") if is_admins else ("all",)))
-            or all(one.node != self._me for one in nodes_for(roster, record.needs, record.files))
+            or all(one.node != self._me for one in nodes_for(roster, record))
         )
         return None if is_excluded else record

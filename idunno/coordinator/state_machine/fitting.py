@@ -3,15 +3,50 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple, TypeAlias
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord, NodeRecord, has_one_process
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.schema.commands import Deploy
+from idunno.coordinator.state_machine.schema.records import (
+    NEVER_SERVED,
+    ModelFile,
+    ModelRecord,
+    NodeRecord,
+    deployer_of,
+    has_one_process,
+)
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.models.hosted.devices import estimate_gpu_memory
-from idunno.models.hosted.needs import Needs
+from idunno.models.hosted.needs import ANY_NODE, Needs
+from idunno.wire.calls import Role
 
 NAMES_SHOWN: Final = 8
+NO_REPORT: Final = "it has not reported yet whether it runs containers; wait, or see `idunno members`"
+
+
+class Planned(NamedTuple):
+    """A version that has no record yet. The fields are those of ModelRecord."""
+
+    needs: Needs
+    files: Sequence[ModelFile] = ()
+    by_admin: bool = False
+
+
+Version: TypeAlias = ModelRecord | Deploy | Planned
+
+
+def inherited_needs(serving: ModelRecord | None) -> Needs:
+    """What a new version requires, as far as its deploy does not say."""
+    return ANY_NODE if serving is None or serving.before == NEVER_SERVED else serving.needs
+
+
+def is_admins(roster: Roster, version: Version) -> bool:
+    """Whether its image counts as an admin's. Like its secrets, that outlasts the admin's
+    revocation only if another user owns the version."""
+    if not version.by_admin or not isinstance(version, ModelRecord):
+        return version.by_admin
+    return any(present_actor(roster, name).may(Role.USER) for name in (deployer_of(version), version.owner))
 
 
 def gpu_bytes(needs: Needs, files: Iterable[ModelFile]) -> int:
@@ -19,22 +54,35 @@ def gpu_bytes(needs: Needs, files: Iterable[ModelFile]) -> int:
     return estimate_gpu_memory(sum(file.size for file in files)) if needs.gpu else 0
 
 
-def nodes_for(roster: Roster, needs: Needs, files: Iterable[ModelFile]) -> list[NodeRecord]:
+def nodes_for(roster: Roster, version: Version) -> list[NodeRecord]:
     """In roster order, present or not."""
-    if not needs:
+    if not version.needs:
         return roster.nodes()
-    size = gpu_bytes(needs, files)
-    return [node for node in roster.nodes() if not needs.unmet(roster.resources(node.node), size)]
+    return [node for node in _equipped(roster, version) if not _container_refusal(roster, node, version)]
 
 
-def why_none(roster: Roster, needs: Needs, files: Sequence[ModelFile]) -> str:
-    """Why no present node fits, and what would help; "" if one does."""
-    if not needs:
+def _equipped(roster: Roster, version: Version) -> list[NodeRecord]:
+    """The nodes that have its labels and its GPU."""
+    size = gpu_bytes(version.needs, version.files)
+    return [node for node in roster.nodes() if not version.needs.unmet(roster.resources(node.node), size)]
+
+
+def _container_refusal(roster: Roster, node: NodeRecord, version: Version) -> str:
+    if not version.needs.container:
         return ""
-    fit = nodes_for(roster, needs, files)
+    if (support := roster.resources(node.node).containers) is None:
+        return NO_REPORT
+    return support.refusal(version.needs.container, is_admins=is_admins(roster, version))
+
+
+def why_none(roster: Roster, version: Version) -> str:
+    """Why no present node fits, and what would help; "" if one does."""
+    if not version.needs:
+        return ""
+    fit = nodes_for(roster, version)
     if any(node.presence == "present" for node in fit):
         return ""
-    return f"no node fits: it requires {needs}, but {_obstacle(roster, needs, gpu_bytes(needs, files), fit)}"
+    return f"no node fits: it requires {version.needs}, but {_obstacle(roster, version, fit)}"
 
 
 def why_not_together(roster: Roster, versions: Sequence[ModelRecord], *, now: bool) -> str:
@@ -42,7 +90,7 @@ def why_not_together(roster: Roster, versions: Sequence[ModelRecord], *, now: bo
     confined = [version for version in versions if version.needs]
     nodes = {node.node for node in roster.nodes() if node.presence == "present" or not now}
     for version in confined:
-        nodes &= {node.node for node in nodes_for(roster, version.needs, version.files)}
+        nodes &= {node.node for node in nodes_for(roster, version)}
     if nodes or not confined:
         return _why_apart(roster, versions, nodes)
     needs = "; ".join(f"{version.model} requires {version.needs}" for version in confined[:NAMES_SHOWN])
@@ -71,10 +119,13 @@ def _why_apart(roster: Roster, versions: Sequence[ModelRecord], fit: set[NodeId]
     )
 
 
-def _obstacle(roster: Roster, needs: Needs, size: int, away: list[NodeRecord]) -> str:
+def _obstacle(roster: Roster, version: Version, away: list[NodeRecord]) -> str:
+    needs, size = version.needs, gpu_bytes(version.needs, version.files)
     if away:
         names = _some([f"{node.name} ({node.presence})" for node in away])
         return f"every such node is away; start {'one of ' * (len(away) > 1)}{names}"
+    if equipped := _equipped(roster, version):
+        return _why_no_container(roster, version, equipped)
     offers = [roster.resources(node.node) for node in roster.nodes()]
     known = sorted({label for offer in offers for label in offer.labels})
     if unknown := [label for label in needs.labels if label not in known]:
@@ -88,6 +139,20 @@ def _obstacle(roster: Roster, needs: Needs, size: int, away: list[NodeRecord]) -
             "use a smaller model or `--device cpu`, or check `gpu_memory` in node.toml"
         )
     return "none has all of that; compare them in `idunno members`"
+
+
+def _why_no_container(roster: Roster, version: Version, nodes: list[NodeRecord]) -> str:
+    if version.by_admin and not is_admins(roster, version):
+        return (
+            "the admin who deployed its image is revoked; deploy it again, or give it an owner with `idunno transfer`"
+        )
+    names_by_reason: dict[str, list[str]] = {}
+    for node in nodes:
+        names_by_reason.setdefault(_container_refusal(roster, node, version), []).append(node.name)
+    reasons = [f"On {_some(names)}: {reason}" for reason, names in names_by_reason.items()]
+    if len(reasons) > NAMES_SHOWN:
+        reasons[NAMES_SHOWN:] = ["`idunno members --json` has the others' reasons"]
+    return ". ".join(["none runs this one", *reasons])
 
 
 def _some(names: list[str]) -> str:

@@ -65,7 +65,7 @@ def resolve(machine: MachineState, name: str, *, is_application: bool) -> tuple[
 def _workers_max(machine: MachineState, record: ModelRecord) -> int:
     if has_one_process(record):
         return 0  # it cannot follow the other models to their workers
-    fit = len(fitting.nodes_for(machine.roster, record.needs, record.files)) if record.needs else 0
+    fit = len(fitting.nodes_for(machine.roster, record)) if record.needs else 0
     counts = counts_of(record)
     return min(filter(None, (counts.wanted, counts.maximum, fit)), default=1 << 62)
 

@@ -25,6 +25,7 @@ from idunno.models.hosted.replication import REPLICATIONS
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 DEVICES_BYTES_MAX: Final = 64 * 1024
+CONTAINERS_BYTES_MAX: Final = 8 * 1024
 JOB_BYTES_MAX: Final = 32 * 1024
 REPLAY_BYTES_MAX: Final = 4 * 1024
 VERSION_BYTES_MAX: Final = 256
@@ -151,6 +152,8 @@ def _node(command: c.BeginPut | c.CompleteTask | c.FailAttempt) -> None:
 
 def _resources(command: c.UpdateNode) -> None:
     checked_labels(command.resources.labels)
+    containers = msgspec.json.encode(command.resources.containers)
+    _check_size("a node's report on containers", len(containers), CONTAINERS_BYTES_MAX)
     _check_size("the list of a node's devices", len(msgspec.json.encode(command.resources.devices)), DEVICES_BYTES_MAX)
 
 

@@ -43,6 +43,7 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     if machine.roster.machine_version >= CONFIG_SINCE and not is_retry:
         _check_settings_accepted(machine, command, caller.actor)
         command = _marked_if_indirect(machine, command, caller.actor.name)
+        command = trust.marked_if_admins(machine, command, caller.actor)
     old = machine.registry.versions(command.model)
     if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
         command = msgspec.structs.replace(command, keep_owner=True)
@@ -238,7 +239,7 @@ def _check_rollout_fits(machine: MachineState, model: str) -> None:
     works. Raises Conflict."""
     rollout = machine.registry.rollout(model)
     record = None if rollout is None else machine.registry.version(model, rollout.version)
-    if record is not None and (why := fitting.why_none(machine.roster, record.needs, record.files)):
+    if record is not None and (why := fitting.why_none(machine.roster, record)):
         raise Conflict(f"version {record.version} of {model} is not promoted, because {why}")
 
 

@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import Exhausted, NotFound, PermissionDenied
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import owner_of
@@ -27,7 +29,7 @@ from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import CLUSTER, SecretRecord, holder_of, name_holder
 from idunno.models.hosted.access import Access, port_list
-from idunno.wire.calls import Role
+from idunno.wire.calls import Actor, Role
 
 SECRETS_MAX: Final = 200
 """Of one user."""
@@ -73,6 +75,12 @@ def lacking_ports(machine: MachineState, user: str, ports: Iterable[int]) -> str
 def is_indirect(machine: MachineState, command: Deploy, deployer: str) -> bool:
     """Whether the deploy comes in one of the ways that get no secrets or ports."""
     return command.is_indirect or not is_user(machine, deployer) or bool(_foreign_file(machine, command, deployer))
+
+
+def marked_if_admins(machine: MachineState, command: Deploy, actor: Actor) -> Deploy:
+    """The command, which says whether it has an image that only an admin has chosen."""
+    is_admins_image = bool(command.needs.container) and actor.may(Role.ADMIN)
+    return replace(command, by_admin=is_admins_image and not is_indirect(machine, command, actor.name))
 
 
 def why_no_access(record: ModelRecord) -> str:

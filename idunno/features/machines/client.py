@@ -12,6 +12,7 @@ from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.runs.spec import RunSpec
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
+from idunno.scheduler.api.containers import CONTAINER_WORKERS
 
 NOTHING: Final = StatedNeeds((), CPU)
 
@@ -28,7 +29,10 @@ async def container_architecture(client: Base, model: str, needs: StatedNeeds) -
     """The architecture to build for: that of the most workers which would run the caller's image.
     Raises Conflict with each worker's reason if none would, and as `check` does."""
     await client._check_upgraded(CONTAINERS_SINCE, "a container")
-    return own_architecture()
+    own = own_architecture()
+    stated = StatedNeeds.of(needs.require, needs.device, own)
+    workers = (await client._call(CONTAINER_WORKERS, CheckNeeds(model, stated))).by_architecture
+    return max(workers, key=lambda architecture: (workers[architecture], architecture == own))
 
 
 async def of_model(client: Base, model: str, spec: RunSpec, *, inherit: bool, is_remote: bool) -> StatedNeeds:

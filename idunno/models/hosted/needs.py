@@ -49,13 +49,13 @@ class ContainerSupport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             return 'its node.toml sets containers = "off"; change that, and restart the node'
         if self.why_not:
             return self.why_not
-        if architecture != self.architecture:
-            return f"it runs images for {self.architecture}; build or pull one for linux/{self.architecture}"
         if self.is_for == "admins" and not is_admins:
             return (
-                "it runs only the images of current admins; let one run `idunno deploy`, "
+                "it runs only images that an admin has deployed directly; let one run `idunno deploy`, "
                 'or set containers = "all" in its node.toml and restart it'
             )
+        if architecture != self.architecture:
+            return f"it runs images for {self.architecture}; build or pull one for linux/{self.architecture}"
         return ""
 
 
@@ -92,7 +92,7 @@ class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         return " and ".join(parts) or "nothing"
 
     def unmet(self, resources: Resources, gpu_bytes: int = 0) -> Needs:
-        """The labels and the GPU that the node lacks. `gpu_bytes` must fit into one of its devices."""
+        """The labels and the GPU that the node lacks. `gpu_bytes` must fit into one device."""
         labels = tuple(label for label in self.labels if label not in resources.labels)
         has_gpu = any(device.memory_bytes >= gpu_bytes for device in resources.devices)
         return Needs(labels, CPU if has_gpu else self.device)

@@ -20,7 +20,7 @@ from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.protocols.registry import check_protocol
-from idunno.models.hosted.needs import checked_labels
+from idunno.models.hosted.needs import CONTAINERS_FOR, checked_labels
 from idunno.models.hosted.sizes import size_in
 from idunno.node.system.disk import replace_file
 
@@ -88,6 +88,9 @@ class NodeConfig:
     """Whether this node runs [models with a network](../reference/network.md#nodes): "granted" (if
     it can hold them to their ports), "off", or "trusted" (if it cannot, those of admins get the
     node's own rights)."""
+    containers: str = "admins"
+    """Whose [containers](../reference/containers.md#nodes) this node runs, if it has Podman:
+    "admins", "all" or "off"."""
     sandbox_disk: str = "4 GB"
     """The disk quota of each model process and each training run."""
     environments_disk: str = "20 GB"
@@ -181,6 +184,8 @@ class NodeConfig:
             parse_size(field, getattr(self, field))
         if self.scheduler_works not in ("auto", "always", "never"):
             raise InvalidArgument(f"scheduler_works={self.scheduler_works!r} must be auto, always or never")
+        if self.containers not in CONTAINERS_FOR:
+            raise InvalidArgument(f"containers={self.containers!r} must be admins, all or off")
         if self.model_network not in ("granted", "off", "trusted"):
             raise InvalidArgument(f"model_network={self.model_network!r} must be granted, off or trusted")
         if self.log_level not in ("debug", "info", "warning", "error"):
@@ -361,6 +366,8 @@ def save_config(directory: Path, config: NodeConfig) -> None:
             del settings[name]
     if config.model_network == "granted":  # likewise
         del settings["model_network"]
+    if config.containers == "admins":  # likewise
+        del settings["containers"]
     if config.http_trusted_proxies == "127.0.0.1":  # likewise
         del settings["http_trusted_proxies"]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]

@@ -119,7 +119,7 @@ class GatewayRoutes:
         if version.signature is None and version.read_task is None and ready and self._store is not None:
             version.read_task = self._tasks.begin(self._fetch(self._store, version), "signature for the gateway")
         signature, version.is_typed = version.signature, has_typed_stages(self._machine)
-        no_fit = "" if record.state == "failed" else fitting.why_none(self._machine.roster, record.needs, record.files)
+        no_fit = "" if record.state == "failed" else fitting.why_none(self._machine.roster, record)
         return ModelRoute(
             model=record.model,
             version=record.version,

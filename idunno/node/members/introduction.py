@@ -15,7 +15,8 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import UpdateNode
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
-from idunno.models.hosted.needs import NEEDS_SINCE, Resources
+from idunno.models.hosted.containers import CONTAINERS_SINCE
+from idunno.models.hosted.needs import NEEDS_SINCE, UNREPORTED, ContainerSupport, Resources
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import Actor, Role
 
@@ -44,28 +45,50 @@ async def catch_up(driver: RaftDriver, coordinator: Coordinator) -> None:
         await asyncio.sleep(0.5)  # an error may come without any delay
 
 
-async def introduce(
-    command: UpdateNode, resources: Resources, coordinator: Coordinator, applier: Applier, on_known: Callable[[], None]
-) -> None:
-    """Register this process in the roster. If that cannot hold `resources` yet, they follow after
-    the cluster's upgrade. Raises one of REFUSALS."""
-    upgraded = asyncio.Event()
+class Introduction:
+    """Registers this process in the roster, and again whenever it has more to say about its
+    resources: after a change, or after an upgrade that lets the roster hold them."""
 
-    def check_version(*_: object) -> None:
-        if coordinator.machine.roster.machine_version >= NEEDS_SINCE:
-            upgraded.set()
+    def __init__(self, resources: Resources, coordinator: Coordinator, applier: Applier) -> None:
+        self._resources, self._coordinator = resources, coordinator
+        self._sent: Resources | None = None
+        self._is_due = asyncio.Event()
+        self.is_current = asyncio.Event()
+        """Set while the roster has all that it can hold."""
+        applier.subscribe(self._compare, RosterChanged)
 
-    check_version()
-    complete = msgspec.structs.replace(command, resources=resources)
-    if upgraded.is_set():
-        await _register(complete, coordinator)
+    def report_containers(self, support: ContainerSupport) -> None:
+        self._resources = msgspec.structs.replace(self._resources, containers=support)
+        self._compare()
+
+    async def run(self, command: UpdateNode, on_known: Callable[[], None]) -> None:
+        """Never returns. Raises one of REFUSALS."""
+        await self._send(command)
         on_known()
-        return
-    applier.subscribe(check_version, RosterChanged)
-    await _register(command, coordinator)
-    on_known()
-    await upgraded.wait()
-    await _register(complete, coordinator)
+        while True:
+            await self._is_due.wait()
+            await self._send(command)
+
+    async def _send(self, command: UpdateNode) -> None:
+        self._is_due.clear()
+        self._sent = self._storable()
+        await _register(msgspec.structs.replace(command, resources=self._sent), self._coordinator)
+        if not self._is_due.is_set():
+            self.is_current.set()
+
+    def _compare(self, *_: object) -> None:
+        if self._storable() != self._sent:
+            self.is_current.clear()
+            self._is_due.set()
+
+    def _storable(self) -> Resources:
+        """An older node would stop at a field that it does not know."""
+        version = self._coordinator.machine.roster.machine_version
+        if version < NEEDS_SINCE:
+            return UNREPORTED
+        if version < CONTAINERS_SINCE:
+            return msgspec.structs.replace(self._resources, containers=None)
+        return self._resources
 
 
 async def _register(command: UpdateNode, coordinator: Coordinator) -> None:

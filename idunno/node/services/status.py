@@ -294,7 +294,7 @@ def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
         newest = tried or machine.registry.pending(serving.model) or serving
         has_failed = newest.state == "failed"
         is_unassigned = newest.state == "undeployed" and not newest.workers
-        lacks_workers = is_unassigned or fitting.why_none(machine.roster, newest.needs, newest.files)
+        lacks_workers = is_unassigned or fitting.why_none(machine.roster, newest)
         if has_failed or (lacks_workers and not newest.unloaded_by):
             oldest = min(versions_that_can_serve(machine, newest.model), default=newest.version)
             yield UnreadyModel(

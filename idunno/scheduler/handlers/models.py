@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -24,7 +23,7 @@ from idunno.base.errors import (
 from idunno.base.ids import NodeId, check_label
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import is_forwarded
-from idunno.coordinator.state_machine import fitting
+from idunno.coordinator.state_machine import fitting, trust
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.permissions import check_gpu
 from idunno.coordinator.state_machine.schema.commands import (
@@ -36,13 +35,13 @@ from idunno.coordinator.state_machine.schema.commands import (
     SetLoaded,
     Undeploy,
 )
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, UPSTREAM, ModelFile, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
 from idunno.models.hosted.containers import CONTAINERS_SINCE
 from idunno.models.hosted.devices import why_not_on_gpu
-from idunno.models.hosted.needs import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models.hosted.needs import NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.replication import REPLICATION_SINCE
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import (
@@ -161,8 +160,6 @@ class ModelCalls(Handlers):
             )
         if needs.gpu and (why := why_not_on_gpu(request.runtime)):
             raise InvalidArgument(why)
-        if not machine.registry.earlier_result(request.model, request.request):
-            await self._check_fit(f"{request.model} is not deployed", needs, files, timeout_s)
         command = Deploy(
             model=request.model,
             runtime=request.runtime,
@@ -185,6 +182,9 @@ class ModelCalls(Handlers):
             is_indirect=_is_indirect(request) and machine.roster.machine_version >= CONFIG_SINCE,
             assign=(),
         )
+        command = trust.marked_if_admins(machine, command, actor)
+        if not machine.registry.earlier_result(request.model, request.request):
+            await self._check_fit(f"{request.model} is not deployed", command, timeout_s)
         placed = _with_counts_of_name(command, machine.configs.of(request.model))
         command = msgspec.structs.replace(command, assign=self._first_workers(placed, actor.name))
         if machine.roster.machine_version >= 7:
@@ -198,14 +198,14 @@ class ModelCalls(Handlers):
         await self._cluster.read(left_s(call))
         model = check_label("model", call.request.model)
         needs = self._granted_needs(model, call.request.needs, call.actor)
-        await self._check_fit(f"{model} is not deployed", needs, (), left_s(call))
+        planned = fitting.Planned(needs, by_admin=call.actor.may(Role.ADMIN))
+        await self._check_fit(f"{model} is not deployed", planned, left_s(call))
         return Empty()
 
     def _granted_needs(self, model: str, stated: StatedNeeds, actor: Actor) -> Needs:
         """Those of a new version. Raises InvalidArgument, Conflict, PermissionDenied."""
         machine = self._cluster.machine
-        serving = machine.registry.find(model)
-        inherited = ANY_NODE if serving is None or serving.before == NEVER_SERVED else serving.needs
+        inherited = fitting.inherited_needs(machine.registry.find(model))
         needs = StatedNeeds.of(stated.require, stated.device, stated.container).resolved(inherited)
         if needs.container:
             machine.roster.require_version(CONTAINERS_SINCE, "a container")
@@ -215,11 +215,11 @@ class ModelCalls(Handlers):
             check_gpu((), actor, machine)  # the state machine checks again, with the files
         return needs
 
-    async def _check_fit(self, refusal: str, needs: Needs, files: Sequence[ModelFile], timeout_s: float) -> None:
+    async def _check_fit(self, refusal: str, version: fitting.Version, timeout_s: float) -> None:
         """Raises Conflict if no present node fits."""
         clock = asyncio.get_running_loop().time
         end_s = clock() + min(INTRODUCTION_S, timeout_s / 2)
-        while why := fitting.why_none(self._cluster.machine.roster, needs, files):
+        while why := fitting.why_none(self._cluster.machine.roster, version):
             if not await self._waiters.wait("roster", end_s - clock()):
                 raise Conflict(f"{refusal}, because {why}")
 
@@ -245,7 +245,7 @@ class ModelCalls(Handlers):
             target = machine.registry.version(request.model, to) or serving
             if target is not serving and not machine.registry.earlier_result(request.model, request.request):
                 refusal = f"{request.model} cannot go back to version {to}"
-                await self._check_fit(refusal, target.needs, target.files, timeout_s)
+                await self._check_fit(refusal, target, timeout_s)
             command = Rollback(request.model, request.to, self._first_workers(target, deployer_of(target)))
             done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return awaited_info(machine, request.model, done.version)
@@ -259,7 +259,7 @@ class ModelCalls(Handlers):
         machine.roster.require_version(SINCE[SetLoaded], "loading or unloading a model")
         assign: tuple[NodeId, ...] = ()
         if request.loaded:
-            await self._check_fit(f"{request.model} is not loaded", record.needs, record.files, timeout_s)
+            await self._check_fit(f"{request.model} is not loaded", record, timeout_s)
             assign = self._first_workers(record, deployer_of(record))
         command = SetLoaded(request.model, request.loaded, assign)
         await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)

@@ -195,7 +195,7 @@ class ModelHolders:
         """The nodes that meet its needs, and would give it its ports. If none would, they are all
         tried, so that the deployer sees their reasons."""
         roster = self._cluster.machine.roster
-        fit = fitting.nodes_for(roster, version.needs, version.files)
+        fit = fitting.nodes_for(roster, version)
         if not self._has_ports(version):
             return fit
         accepted = ("all", "admins") if is_trusted(roster, deployer) else ("all",)

@@ -146,7 +146,7 @@ def describe_next(machine: ClusterStateMachine, serving: ModelRecord) -> str:
 
 
 def _no_fit(machine: ClusterStateMachine, record: ModelRecord) -> str:
-    return "" if record.state == "failed" else fitting.why_none(machine.roster, record.needs, record.files)
+    return "" if record.state == "failed" else fitting.why_none(machine.roster, record)
 
 
 def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:

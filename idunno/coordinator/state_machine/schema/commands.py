@@ -164,6 +164,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     sealed_env: bytes = b""  # the values of `access.env_file`, as in SecretRecord
     replication: str = ""  # as in ModelRecord; only from state machine version 9 on
     is_indirect: bool = False  # as in ModelRecord; from state machine version 9 on
+    by_admin: bool = False  # likewise; the state machine decides it again
 
 
 class Promote(Record, frozen=True, tag="promote"):

@@ -269,10 +269,11 @@ class ModelRecord(Record, frozen=True):
     denied: str = ""  # why it may not have its `access` now (trust.py)
     is_writable: bool = False  # its code runs in a writable folder, as all do from state machine version 8 on
     replication: str = ""  # see models/hosted/replication.py; from state machine version 9 on
-    # These three are written from state machine version 9 on.
+    # These are written from state machine version 9 on.
     configured: Configured = NOT_CONFIGURED
     custody: str = ""  # KEPT or MOVED: it has copies of its secrets, and its ports need its owner's grant
     is_indirect: bool = False  # it was deployed in a way that gets no secrets or ports
+    by_admin: bool = False  # it has an image, which an admin has deployed directly
 
 
 def ports_of(record: ModelRecord) -> tuple[int, ...]:

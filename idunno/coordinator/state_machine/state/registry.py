@@ -255,6 +255,7 @@ class Registry:
                 is_writable=machine_version >= 8,
                 replication=command.replication,
                 is_indirect=command.is_indirect,
+                by_admin=command.by_admin,
                 deployer="" if deployer == owner else deployer,
             ),
             name_of,

@@ -93,7 +93,7 @@ class ConfigService:
                 continue
             if version.state == "failed":
                 found.failed.append(f"version {version.version} has failed: {reason_of(version)}")
-            elif version.state != "deployed" and not fitting.why_none(machine.roster, version.needs, version.files):
+            elif version.state != "deployed" and not fitting.why_none(machine.roster, version):
                 found.pending.append(f"{model} version {version.version}")
         return found
 

@@ -40,7 +40,7 @@ def test_a_snapshot_keeps_needs_and_resources(world) -> None:
     record = restored.registry.get("digits")
     assert restored.digest() == world.machine.digest()
     assert "536 MB of GPU memory, and the largest device has 100 MB" in fitting.why_none(
-        restored.roster, record.needs, record.files
+        restored.roster, record
     )
 
 
