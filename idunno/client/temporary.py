@@ -101,6 +101,14 @@ def _stop(keeper: subprocess.Popen[bytes]) -> None:
         ) from None
 
 
+def _remove(directory: Path) -> None:
+    shutil.rmtree(directory, ignore_errors=True)
+    if directory.exists():  # the files of containers belong to subordinate ids
+        command = [sys.executable, "-m", "idunno.node.admin.temporary", "remove", str(directory)]
+        with suppress(subprocess.TimeoutExpired):
+            subprocess.run(command, stdin=subprocess.DEVNULL, cwd="/", timeout=STOP_S, check=False)
+
+
 def _start(nodes: int, cleanup: ExitStack, variables: Mapping[str, str] | None = None) -> Path:
     if not sys.platform.startswith("linux"):
         raise Unavailable("nodes run only on Linux: connect to a cluster there, or use idunno.load")
@@ -123,7 +131,7 @@ def _start(nodes: int, cleanup: ExitStack, variables: Mapping[str, str] | None =
                 raise DeadlineExceeded(f"the temporary cluster has not started within {START_S:g} s: try fewer nodes")
             if line := output.readline():
                 directory = Path(os.fsdecode(line.removesuffix(b"\n")))
-                leftovers.callback(shutil.rmtree, directory, ignore_errors=True)  # if its keeper was killed
+                leftovers.callback(_remove, directory)  # if its keeper was killed
                 return directory
         errors.seek(0)
         why = errors.read().decode(errors="replace").strip().rpartition("\n")[2]

@@ -166,6 +166,10 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     memory_bytes: int = 0
     devices: list[Device] = []  # the GPUs that models may use
     urls: dict[str, list[str]] = {}  # of each web app's own addresses, and under "" those of idunno's own routes
+    # These are empty below state machine version 9.
+    containers: str = ""  # whose it runs: admins | all | off | unavailable
+    architecture: str = ""  # of the images that it runs
+    why_no_containers: str = ""  # if they are unavailable, with the fix
 
 
 def active(members: Iterable[Member]) -> dict[NodeId, Member]:

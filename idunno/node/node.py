@@ -380,7 +380,7 @@ class Node(AdminParts):
         config = self.config
         command = UpdateNode(self.me, config.address, self.boot, self._cores.slots, config.zone, VERSION)
         if self.user_code.containers is not None:
-            await self.user_code.containers.start()
+            await self.user_code.containers.check()  # without a report, it would lose its containers
         try:
             await self.introduction.run(command, self._caught_up)
         except REFUSALS as error:

@@ -31,6 +31,7 @@ from idunno.node.admin.background import spawn
 from idunno.node.directory.config import change_setting
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import BOOT_FILE, running_pid
+from idunno.sandbox.containers.podman import remove_all
 from tests.cluster import forks
 
 T = TypeVar("T")
@@ -138,6 +139,9 @@ class Cluster:
         if os.environ.get("IDUNNO_TEST_KEEP"):
             sys.stderr.write(f"kept: {self.directory}\n")
         else:
+            if os.geteuid() != 0:
+                for name in self.names():
+                    remove_all(self.directory / name)
             shutil.rmtree(self.directory, ignore_errors=True)
 
     def names(self) -> list[str]:

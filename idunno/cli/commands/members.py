@@ -37,8 +37,8 @@ disk hangs."""
 @click.option("--self", "only_self", is_flag=True, help="Show only the connected node.")
 @click.option("--events", is_flag=True, help="Show recent state changes, with their reasons and the reporting nodes.")
 def members(only_self: bool, events: bool) -> None:
-    """List the nodes with their states, CPUs, memory, GPUs and labels, as the connected node sees
-    them."""
+    """List the nodes with their states, CPUs, memory, GPUs, containers and labels, as the connected
+    node sees them."""
     if events:
         if only_self:
             raise usage("give either --events or --self, not both")
@@ -57,13 +57,17 @@ def members(only_self: bool, events: bool) -> None:
     columns = ["name", "id", "address", "state", "role", "version", "slots"]  # --json shows all columns
     columns += [extra for extra in ("zone", "problem", "paused") if any(getattr(row, extra) for row in rows)]
     resources = [_resources(row) for row in rows]
-    reported = [column for column in ("cpus", "memory", "devices", "labels") if any(row[column] for row in resources)]
+    reported = [
+        column
+        for column in ("cpus", "memory", "devices", "containers", "labels")
+        if any(row[column] for row in resources)
+    ]
     cells = [
         [*(getattr(row, column) for column in columns), *(has[column] or None for column in reported)]
         for row, has in zip(rows, resources, strict=True)
     ]
     same = ["version"] if len({row.version for row in rows}) == 1 else []  # during an upgrade it matters
-    spare = ("paused", "slots", *same, "id", "zone", "cpus", "memory", "version", "role")
+    spare = ("paused", "slots", *same, "id", "containers", "zone", "cpus", "memory", "version", "role")
     result(rows, lambda: render.table([*columns, *reported], cells, spare=spare, reason="paused"))
 
 
@@ -72,6 +76,7 @@ def _resources(member: Member) -> dict[str, object]:
         "cpus": member.cpus,
         "memory": member.memory_bytes and render.size(member.memory_bytes),
         "devices": [f"{device.name} ({render.size(device.memory_bytes)})" for device in member.devices],
+        "containers": f"{member.containers} ({member.architecture})" if member.containers in ("admins", "all") else "",
         "labels": ",".join(member.labels),
     }
 

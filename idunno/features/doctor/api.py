@@ -12,7 +12,7 @@ from idunno.wire.calls import Empty, Method, Role
 class Finding(msgspec.Struct, AsDataclass, frozen=True):
     check: str
     """nodes | ports | links | clocks | http | disk space | disk speed | file limits | versions |
-    certificates | sandbox | tree kernel | locations | gpus | zones"""
+    certificates | sandbox | tree kernel | locations | gpus | containers | zones"""
     level: str  # ok | warning | problem
     text: str
     next: str = ""  # what to do
@@ -26,3 +26,4 @@ class Findings(msgspec.Struct, frozen=True):
 
 
 CHECK: Final = Method("cluster.check", Empty, Findings, Role.ADMIN, provisional=True)
+CHECK_CONTAINERS: Final = Method("cluster.check-containers", Empty, Findings, Role.ADMIN, provisional=True)

@@ -28,8 +28,8 @@ LEVELS: Final = ("ok", "warning", "problem")
 @command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
 def doctor() -> None:
     """Check ports, links, clocks, disks, file limits, versions, certificates, locations, GPUs,
-    zones, the sandbox and the tree kernel, and suggest a fix for each problem. Nodes on this
-    machine are checked even if they are stopped."""
+    containers, zones, the sandbox and the tree kernel, and suggest a fix for each problem. Nodes on
+    this machine are checked even if they are stopped."""
     from idunno.features.doctor.api import Finding
 
     directory = _directory()

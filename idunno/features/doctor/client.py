@@ -4,7 +4,7 @@ from __future__ import annotations
 from idunno.base.errors import IdunnoError, Incompatible
 from idunno.client import compat
 from idunno.client.connection.base import Base
-from idunno.features.doctor.api import CHECK, Finding
+from idunno.features.doctor.api import CHECK, CHECK_CONTAINERS, Finding
 from idunno.features.doctor.core.locations import of_locations
 from idunno.features.gpus.api import CHECK_GPUS, CheckGpus
 from idunno.features.locations.api import CHECK_LOCATIONS, CHECK_S
@@ -19,7 +19,12 @@ class Doctor(Base):
         """
         response = await self._call(CHECK, Empty())
         if response.has_releases:
-            return [*response.findings, *await _check_locations(self), *await _check_gpus(self)]
+            return [
+                *response.findings,
+                *await _check_locations(self),
+                *await _check_gpus(self),
+                *await _check_containers(self),
+            ]
         return await compat.findings_with_releases(self, response.findings)
 
 
@@ -40,3 +45,12 @@ async def _check_gpus(client: Base) -> list[Finding]:
         return []
     except IdunnoError as error:
         return [Finding("gpus", "warning", f"they were not checked: {error}", "see the other findings")]
+
+
+async def _check_containers(client: Base) -> list[Finding]:
+    try:
+        return (await client._call(CHECK_CONTAINERS, Empty(), client._deadline(CHECK_S))).findings
+    except Incompatible:  # a release without containers
+        return []
+    except IdunnoError as error:
+        return [Finding("containers", "warning", f"they were not checked: {error}", "see the other findings")]

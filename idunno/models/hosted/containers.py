@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import platform
 from typing import Final
 
 import msgspec
@@ -27,5 +26,7 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def own_architecture() -> str:
     """This machine's, as images name it."""
+    import platform  # it would slow the start of every command
+
     machine = platform.machine().lower()
     return {"x86_64": "amd64", "aarch64": "arm64"}.get(machine, machine)

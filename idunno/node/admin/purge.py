@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from pathlib import Path
 from typing import Final
@@ -22,6 +23,7 @@ from idunno.node.admin.up_directory import (
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import UP_FILE
 from idunno.node.run import run_async
+from idunno.sandbox.containers.podman import FOLDER as CONTAINERS
 
 COUNT_S: Final = 1.0
 """The time for adding up what a purge would delete. The user is waiting for the confirmation
@@ -40,7 +42,7 @@ class Content(msgspec.Struct, frozen=True):
     log_bytes: int
     """Each log reserves some 70 MB, also while it is empty."""
     whole: bool
-    """Whether everything was counted within COUNT_S."""
+    """Whether everything was counted within COUNT_S. Only root can count unpacked images."""
 
 
 def content(directory: Path) -> Content:
@@ -52,14 +54,15 @@ def content(directory: Path) -> Content:
     size = log_size = 0
     logs = {node / "log" for node in nodes}
     for path in (path for node in nodes for path in node.rglob("*")):
-        with contextlib.suppress(FileNotFoundError):  # a running node may have removed the file
+        with contextlib.suppress(FileNotFoundError, PermissionError):  # it is just removed, or a container's
             if path.parent in logs:
                 log_size += path.lstat().st_blocks * 512
             else:
                 size += path.lstat().st_blocks * 512
         if time.monotonic() > end_s:
             return Content(len(nodes), _files(nodes), size, log_size, whole=False)
-    return Content(len(nodes), _files(nodes), size, log_size, whole=True)
+    is_readable = all(os.access(path, os.R_OK) for node in nodes for path in node.glob(f"{CONTAINERS}/*"))
+    return Content(len(nodes), _files(nodes), size, log_size, whole=is_readable)
 
 
 def _files(nodes: list[Path]) -> int | None:

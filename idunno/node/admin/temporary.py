@@ -2,7 +2,7 @@
 
 It prints the folder once the cluster is ready. On SIGTERM, or when its parent is gone, it kills
 all its descendants and deletes the folder. A pipe would not show the parent's end, because forked
-children keep it open.
+children keep it open. With the arguments `remove FOLDER`, it deletes what a killed one has left.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from idunno.node.admin.up_directory import empty_directory
 from idunno.node.directory.config import NodeConfig
 from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
+from idunno.sandbox.containers.podman import remove_all
 from idunno.sandbox.host import folders
 from idunno.sdfs.core.environment_names import PACKAGE_CACHE
 
@@ -52,6 +53,14 @@ def keep(parent: int, nodes: int) -> None:
             time.sleep(POLL_S)
     finally:
         _kill_descendants()
+        _remove(directory)
+
+
+def _remove(directory: Path) -> None:
+    try:
+        for node in directory.glob("n*"):
+            remove_all(node)
+    finally:
         folders.remove(str(directory))
 
 
@@ -107,6 +116,9 @@ def _children() -> Iterator[int]:
 
 if __name__ == "__main__":
     try:
-        keep(int(sys.argv[1]), int(sys.argv[2]))
+        if sys.argv[1] == "remove":
+            _remove(Path(sys.argv[2]))
+        else:
+            keep(int(sys.argv[1]), int(sys.argv[2]))
     except (IdunnoError, OSError) as error:
         sys.exit(str(error))

@@ -82,6 +82,9 @@ def empty_directory(directory: Path) -> None:
 
     The identity file goes last, so that an interrupted run can be found and finished.
     """
+    from idunno.sandbox.containers.podman import remove_all  # it would slow every `up`
+
+    remove_all(directory)
     for path in sorted(entries(directory), key=lambda path: path.name == IDENTITY_FILE):
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)

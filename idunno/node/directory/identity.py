@@ -98,7 +98,14 @@ def check_owner(directory: Path) -> None:
         raise PermissionDenied(
             f"{directory} belongs to user id {owner}, who could not read the files that root writes there: "
             f"run this with `sudo -u '#{owner}'`, or first `chown -R root {shlex.quote(str(directory))}`"
+            + _without_images(directory)
         )
+
+
+def _without_images(directory: Path) -> str:
+    """The step that a change of owner also needs, because it ruins unpacked images."""
+    images = directory / "containers"
+    return f", and delete {images}, which the node fills again" if os.path.exists(images) else ""
 
 
 def check_settled(directory: Path) -> None:
@@ -107,6 +114,7 @@ def check_settled(directory: Path) -> None:
         raise PermissionDenied(
             f"user id {boot.stat().st_uid} has run the node of {directory}, and you cannot read its files: "
             f"run this as that user, or `sudo chown -R {os.geteuid()} {shlex.quote(str(directory))}`"
+            + _without_images(directory)
         )
     if (directory / DECIDED).exists():
         raise Conflict(

@@ -6,27 +6,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Conflict, ModelFailed
-from idunno.base.ids import check_label
+from idunno.base.errors import ModelFailed
 from idunno.base.tasks import Tasks, is_set_within, until_beat_s
 from idunno.coordinator.state_machine import fitting
-from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
-from idunno.models.hosted.needs import REASON_CHARACTERS_MAX, ContainerSupport, Needs, StatedNeeds
+from idunno.features.doctor.core.containers import Trial
+from idunno.models.hosted.containers import own_architecture
+from idunno.models.hosted.needs import REASON_CHARACTERS_MAX, ContainerSupport
 from idunno.node.members.introduction import Introduction
 from idunno.node.system.context import NodeContext
-from idunno.scheduler.api.calls import CheckNeeds
-from idunno.scheduler.api.containers import CONTAINER_WORKERS, ContainerWorkers
-from idunno.wire.calls import Call, Empty, Method, Role, left_s
+from idunno.wire.calls import Call, Empty, Method, Role
 
 log = logging.getLogger("idunno.node")
 
 TRY_CONTAINERS: Final = Method("node.try-containers", Empty, Empty, Role.NODE)
+EXAMINE_CONTAINERS: Final = Method("check.containers", Empty, Trial, Role.NODE)
 CHECK_S: Final = 30.0
 """How soon a node notices by itself that Podman was installed or repaired."""
 ASK_S: Final = 10.0
@@ -53,13 +51,10 @@ class ContainerCheck:
         self._checking: asyncio.Task[None] | None = None
         self._support = ContainerSupport(setting, own_architecture())
         node.server.register(TRY_CONTAINERS, self._on_try)
-        node.server.register(CONTAINER_WORKERS, self._on_workers)
+        node.server.register(EXAMINE_CONTAINERS, self._on_examine)
 
-    async def start(self) -> None:
-        """Call this before the node's introduction, which then has the first result."""
-        await self._check()
-        if self._setting != "off":
-            self._tasks.begin(self._check_for_ever(), "checks of Podman")
+    def start(self) -> None:
+        self._tasks.begin(self._check_for_ever(), "checks of Podman")
 
     async def stop(self) -> None:
         await self._tasks.end()
@@ -76,17 +71,21 @@ class ContainerCheck:
             raise ModelFailed(f"this node does not run the container: {why}")
 
     async def _try(self) -> None:
-        self._is_wanted = True
-        await self._check()
+        await self._check_with_trial()
         await is_set_within(self._introduction.is_current, ASK_S)
 
-    async def _check_for_ever(self) -> None:
-        while True:
-            await asyncio.sleep(until_beat_s(CHECK_S))
-            await self._check()
+    async def _check_with_trial(self) -> None:
+        self._is_wanted = True
+        await self.check()
 
-    async def _check(self) -> None:
-        """Callers share one check, which outlasts their deadlines."""
+    async def _check_for_ever(self) -> None:
+        await self.check()
+        while self._setting != "off":
+            await asyncio.sleep(until_beat_s(CHECK_S))
+            await self.check()
+
+    async def check(self) -> None:
+        """Update the report. Callers share one check, which outlasts their deadlines."""
         if self._checking is None or self._checking.done():
             self._checking = self._tasks.begin(self._report(), "check of Podman")
         await asyncio.shield(self._checking)
@@ -116,30 +115,13 @@ class ContainerCheck:
         await self._try()
         return Empty()
 
-    async def _on_workers(self, call: Call[CheckNeeds]) -> ContainerWorkers:
-        model, stated = check_label("model", call.request.model), call.request.needs
-        machine = await self._node.cluster.read(left_s(call))
-        machine.roster.require_version(CONTAINERS_SINCE, "a container")
-        needs = StatedNeeds.of(stated.require, stated.device, stated.container)
-        needs_now = needs.resolved(fitting.inherited_needs(machine.registry.find(model)))
-        # For a node that does not respond, its last report counts.
-        present = machine.roster.present_nodes()
-        await self._node.call_all(present, TRY_CONTAINERS, Empty(), timeout_s=min(ASK_S, left_s(call) / 2))
-        await self._node.cluster.read(left_s(call))
-        return self._workers(model, needs_now, by_admin=call.actor.may(Role.ADMIN))
-
-    def _workers(self, model: str, needs: Needs, *, by_admin: bool) -> ContainerWorkers:
-        """Raises Conflict."""
-        roster = self._node.machine.roster
-        reports = (roster.resources(node.node).containers for node in roster.nodes())
-        in_use = Counter(report.architecture for report in reports if report is not None)
-        architectures = [name for name, _ in in_use.most_common()] or [own_architecture()]
-        planned = [fitting.Planned(replace(needs, container=name), (), by_admin) for name in architectures]
-        counts: dict[str, int] = {}
-        for version in planned:
-            present = [node for node in fitting.nodes_for(roster, version) if node.presence == "present"]
-            if present:
-                counts[version.needs.container] = len(present)
-        if not counts:
-            raise Conflict(f"{model} is not deployed, because {fitting.why_none(roster, planned[0])}")
-        return ContainerWorkers(counts)
+    async def _on_examine(self, call: Call[Empty]) -> Trial:
+        """It always starts a container, and needs no quorum."""
+        if self._setting == "off":
+            return Trial(is_off=True)
+        if lacks := await asyncio.to_thread(self._why_not):
+            return Trial(lacks=lacks)
+        if self._has_passed:
+            return Trial(fault=await self._trial())
+        await self._check_with_trial()
+        return Trial(fault=self._support.why_not)

@@ -133,6 +133,11 @@ class StatusService:
 
     def _with_resources(self, member: Member) -> Member:
         has = self._node.machine.roster.resources(member.id)
+        if (support := has.containers) is not None:
+            whose = "unavailable" if support.why_not else support.is_for
+            member = replace(
+                member, containers=whose, architecture=support.architecture, why_no_containers=support.why_not
+            )
         return replace(
             member, labels=list(has.labels), cpus=has.cpus, memory_bytes=has.memory_bytes, devices=list(has.devices)
         )

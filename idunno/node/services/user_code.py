@@ -14,6 +14,9 @@ from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records
 from idunno.features.training.service.trainer import Trainer
 from idunno.node.directory.config import NodeConfig, parse_size
+from idunno.node.members.introduction import Introduction
+from idunno.node.services.container_support import ContainerCheck
+from idunno.node.services.container_survey import ContainerSurvey
 from idunno.node.system.context import NodeContext
 from idunno.node.system.memory import Memory
 from idunno.sandbox.host.limits import Limits
@@ -41,23 +44,48 @@ def node_sandboxes(directory: Path, config: NodeConfig, memory: Memory) -> Sandb
     return Sandboxes(str(directory), limits, is_on=config.sandbox, guard=guard)
 
 
+def _why_no_containers() -> str:
+    from idunno.sandbox.containers.requirements import why_not  # it would slow the node's start
+
+    return why_not()
+
+
 class UserCode:
     """`sandboxes`: None in a simulated world, whose models bring no code."""
 
-    def __init__(self, node: NodeContext, config: NodeConfig, *, sandboxes: Sandboxes | None, cores: int) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        config: NodeConfig,
+        introduction: Introduction,
+        *,
+        sandboxes: Sandboxes | None,
+        cores: int,
+    ) -> None:
         machine = node.machine
         self._node, self._config, self._sandboxes = node, config, sandboxes
         self.of_models = ModelCode()
         self._trainers: list[Trainer] = []
         self._tasks = Tasks()
         self._images: Images | None = None
+        self.containers: ContainerCheck | None = None
         if sandboxes is not None:
+            self.containers = ContainerCheck(
+                node, introduction, config.containers, _why_no_containers, lambda: sandboxes.podman.trial()
+            )
+            ContainerSurvey(node)
             bytes_max = parse_size("environments_disk", config.environments_disk)
             store = ImageStore(Path(sandboxes.directory, "image-records"), sandboxes.podman)
             self._images = images = Images(store, node.files, node.cluster)
             node.applier.subscribe(lambda index, effect: images.models_changed(), ModelChanged)
             self.of_models = environments = Environments(
-                sandboxes, node.files, machine, bytes_max=bytes_max, model_network=config.model_network, images=images
+                sandboxes,
+                node.files,
+                machine,
+                bytes_max=bytes_max,
+                model_network=config.model_network,
+                images=images,
+                admit_container=self.containers.admit,
             )
             records = Records(node.files, machine)
             attempts = Attempts(node, sandboxes, environments, cores=cores)
@@ -71,6 +99,8 @@ class UserCode:
             node.applier.subscribe(self._follow, VersionMade, RosterChanged)
 
     def start(self) -> None:
+        if self.containers is not None:
+            self.containers.start()
         if self._sandboxes is not None:
             self._tasks.begin(self._sandboxes.remove_leftovers(), "removal of old sandboxes")
         if isinstance(self.of_models, Environments):
@@ -82,6 +112,8 @@ class UserCode:
 
     async def stop(self) -> None:
         await self._tasks.end()
+        if self.containers is not None:
+            await self.containers.stop()
         for trainer in self._trainers:
             await trainer.stop()
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
@@ -100,10 +100,12 @@ class Environments(ModelCode):
         variables: Mapping[str, str] = os.environ,
         model_network: str = "granted",
         images: Images | None = None,
+        admit_container: Callable[[str, int], Awaitable[None]] | None = None,
     ) -> None:
         self.unconfined = sandboxes.unconfined
         self._granted = GrantedNetwork(model_network, sandboxes.unlimited, variables)
         self.network_for = self._granted.is_for
+        self._admit_container = admit_container
         self._sandboxes, self._files, self._machine, self._variables = sandboxes, files, machine, variables
         self._limits = sandboxes.limits._replace(disk_bytes=bytes_max, disk_setting="environments_disk")
         self._resolver = Resolver(sandboxes, self._limits, variables)
@@ -136,6 +138,10 @@ class Environments(ModelCode):
 
     def takes_code_of(self, owner: str) -> bool:
         return not self.unconfined or is_trusted(self._machine.roster, owner)
+
+    async def admit(self, assignment: Assignment) -> None:
+        if assignment.needs.container and self._admit_container is not None:
+            await self._admit_container(assignment.model, assignment.version)
 
     def environment(
         self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event

@@ -355,6 +355,7 @@ class ModelHost:
         of_kind, files = kind(self.assignment.runtime), await self._files_of(self.assignment)
         if (on_gpu := self.assignment.needs.gpu) and (refusal := why_not_on_gpu(of_kind.name)):
             raise Unresolvable(refusal)
+        await self._code.admit(self.assignment)
         await self.restarts.prepare()
         network = await self._code.network(self.assignment, files)
         if ports := self.restarts.settings.ports:  # a node that refuses them says so before any load

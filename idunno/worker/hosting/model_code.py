@@ -22,6 +22,9 @@ class ModelCode:
     """Why this worker has no sandbox; "": it has one."""
     network_for: NetworkFor = "all"
 
+    async def admit(self, assignment: Assignment) -> None:
+        """Raises ModelFailed if the version has a container that this node does not run."""
+
     def environment(
         self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
     ) -> AbstractAsyncContextManager[str]:

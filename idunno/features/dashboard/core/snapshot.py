@@ -64,6 +64,7 @@ class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
     models: list[str]
     labels: list[str] = []
     devices: list[Device] = []
+    containers: str = ""  # whose it runs, or why none
     # The rest is None when the node has not reported it.
     load: float | None = None  # the share of its cores that is busy
     cores: int | None = None

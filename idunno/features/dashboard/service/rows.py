@@ -84,6 +84,7 @@ class Rows:
                 zone=member.zone,
                 labels=member.labels,
                 devices=member.devices,
+                containers=_containers(member),
                 paused=member.paused,
                 watches=watches.get(member.name, []),
                 models=held[member.name],
@@ -282,3 +283,9 @@ def _stage(stage: StageRecord) -> str:
         factors = (f" (weight {float(weight):g})" for weight in stage.weights)
         return f"{stage.mode} of " + ", ".join(describe(variant) + next(factors, "") for variant in stage.variants)
     return (" and " if stage.mode == "join" else ", ").join(map(describe, stage.variants))
+
+
+def _containers(member: Member) -> str:
+    if member.containers in ("admins", "all"):
+        return f"for {member.containers}, {member.architecture}"
+    return member.why_no_containers or member.containers

@@ -39,9 +39,7 @@ def test_a_snapshot_keeps_needs_and_resources(world) -> None:
     restored = machine_from(snapshot_of(world.machine))
     record = restored.registry.get("digits")
     assert restored.digest() == world.machine.digest()
-    assert "536 MB of GPU memory, and the largest device has 100 MB" in fitting.why_none(
-        restored.roster, record
-    )
+    assert "536 MB of GPU memory, and the largest device has 100 MB" in fitting.why_none(restored.roster, record)
 
 
 def test_a_deploy_without_needs_has_no_field_that_would_stop_older_nodes(world) -> None:

@@ -30,6 +30,7 @@ const Details = part(redraw => {
         <dt>Address</dt><dd>${m.address}</dd>
         <dt>Memory</dt><dd>${amount(m.memory)}${m.cores && `, ${many(m.cores, 'core')}`}</dd>
         ${m.devices?.length > 0 && html`<dt>GPUs</dt><dd>${m.devices.map(d => `${d.name} (${bytes(d.memory_bytes)})`).join(', ')}</dd>`}
+        ${m.containers && html`<dt>Containers</dt><dd>${m.containers}</dd>`}
         ${m.labels?.length > 0 && html`<dt>Labels</dt><dd>${m.labels.join(', ')}</dd>`}
         <dt>Disk</dt><dd>${amount(m.disk)}</dd>${m.paused && html`<dt>Paused</dt><dd>${m.paused}</dd>`}
         <dt>Version</dt><dd>idunno ${m.version}${m.zone && ` in ${m.zone}`}</dd>

@@ -1,0 +1,73 @@
+"""Has all nodes try a container, before a client builds an image and for `idunno doctor`."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, Incompatible
+from idunno.base.ids import check_label
+from idunno.coordinator.state_machine import fitting
+from idunno.features.doctor.api import CHECK_CONTAINERS, Finding, Findings
+from idunno.features.doctor.core.containers import of_containers
+from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
+from idunno.models.hosted.needs import Needs, StatedNeeds
+from idunno.node.services.container_support import ASK_S, EXAMINE_CONTAINERS, TRY_CONTAINERS
+from idunno.node.system.context import NodeContext
+from idunno.scheduler.api.calls import CheckNeeds
+from idunno.scheduler.api.containers import CONTAINER_WORKERS, ContainerWorkers
+from idunno.wire.calls import Call, Empty, Role, left_s
+
+
+class ContainerSurvey:
+    """The handlers of both requests."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        node.server.register(CONTAINER_WORKERS, self._on_workers)
+        node.server.register(CHECK_CONTAINERS, self._on_check)
+
+    async def _on_workers(self, call: Call[CheckNeeds]) -> ContainerWorkers:
+        model, stated = check_label("model", call.request.model), call.request.needs
+        machine = await self._node.cluster.read(left_s(call))
+        machine.roster.require_version(CONTAINERS_SINCE, "a container")
+        needs = StatedNeeds.of(stated.require, stated.device, stated.container)
+        needs_now = needs.resolved(fitting.inherited_needs(machine.registry.find(model)))
+        # For a node that does not respond, its last report counts.
+        present = machine.roster.present_nodes()
+        await self._node.call_all(present, TRY_CONTAINERS, Empty(), timeout_s=min(ASK_S, left_s(call) / 2))
+        await self._node.cluster.read(left_s(call))
+        return self._workers(model, needs_now, by_admin=call.actor.may(Role.ADMIN))
+
+    def _workers(self, model: str, needs: Needs, *, by_admin: bool) -> ContainerWorkers:
+        """Raises Conflict."""
+        roster = self._node.machine.roster
+        reports = (roster.resources(node.node).containers for node in roster.nodes())
+        in_use = Counter(report.architecture for report in reports if report is not None)
+        architectures = [name for name, _ in in_use.most_common()] or [own_architecture()]
+        planned = [fitting.Planned(replace(needs, container=name), (), by_admin) for name in architectures]
+        counts: dict[str, int] = {}
+        for version in planned:
+            present = [node for node in fitting.nodes_for(roster, version) if node.presence == "present"]
+            if present:
+                counts[version.needs.container] = len(present)
+        if not counts:
+            raise Conflict(f"{model} is not deployed, because {fitting.why_none(roster, planned[0])}")
+        return ContainerWorkers(counts)
+
+    async def _on_check(self, call: Call[Empty]) -> Findings:
+        names = {member.node: member.name for member in self._node.members() if member.state == "active"}
+        trials, errors = await self._node.call_all(names, EXAMINE_CONTAINERS, Empty(), timeout_s=ASK_S)
+        unchecked = [
+            Finding("containers", "warning", f"they were not checked: {error}", "run this again", names[node])
+            for node, error in errors.items()
+            if not isinstance(error, Incompatible)  # a release without containers
+        ]
+        machine = self._node.machine
+        fit = {
+            record.model: [node.name for node in fitting.nodes_for(machine.roster, record)]
+            for record in machine.registry.models()
+            if record.needs.container and not record.unloaded_by
+        }
+        return Findings([*of_containers({names[node]: trial for node, trial in trials.items()}, fit), *unchecked])
