@@ -58,6 +58,8 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
     pinned = PinnedModel(stored.runtime or plan.signature.kind, tuple(files))
     if pinned.kind == upstream.KIND:
         raise InvalidArgument(f"{plan.model} stands for servers that only the cluster may call: omit local=True")
+    if stored.needs.container:
+        raise InvalidArgument(f"{plan.model} runs in a container, which only the cluster starts: omit local=True")
     config = await config_of(client, plan.model)
     if names := sorted({*stored.access.secret_names, *config.secrets}):
         raise InvalidArgument(

@@ -270,7 +270,7 @@ RULES: Final[dict[type[Any], Rule]] = {
 }
 """Every command that a user may give is here or in NOT_CHANGES."""
 
-NOT_CHANGES: Final = (c.BeginPut, c.AbortPut, c.SubmitRequest)
+NOT_CHANGES: Final = (c.BeginPut, c.LinkFile, c.AbortPut, c.SubmitRequest)
 """Steps of an upload, and a prediction."""
 _UPKEEP: Final = (c.CommitPut, c.PutSmall, c.DeleteFile, c.Purge, c.ForgetJob)
 """Not recorded when a node gives them."""

@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.errors import NotFound
 from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader
 from idunno.coordinator.state_machine.schema import commands as c
@@ -71,7 +72,9 @@ def _link_file(machine: MachineState, command: c.LinkFile, caller: Caller) -> Pu
     name = check_file_name(command.name, system=True)
     if (current := machine.namespace.find(name)) is not None:
         return PutDone(name, current.version, current.size, current.created_ms)
-    source = machine.namespace.latest(command.source)
+    source = machine.namespace.find(command.source)
+    if source is None or source.owner != caller.actor.name or source.small:
+        raise NotFound(f"{caller.actor.name} has stored no blocks as {command.source[:200]}: put the content")
     done = machine.namespace.add(name, source.size, source.blocks, source.owner, "", machine.now_ms, small=False)
     machine.references.add(source.blocks, only_reader(name, source.owner))
     machine.emit(e.VersionMade(name, done.version, source.blocks))

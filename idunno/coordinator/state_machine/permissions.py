@@ -189,10 +189,8 @@ def _check_put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: ClusterS
 def _check_link(command: c.LinkFile, actor: Actor, machine: ClusterStateMachine) -> None:
     _check_system_name(command.name, actor, machine)
     _check_file(command.name, actor, machine, "choose another name")
-    source = machine.namespace.latest(command.source)
-    are_private = is_private(command.name) and is_private(command.source)
-    if not are_private or source.owner != actor.name or source.small:
-        raise PermissionDenied(f"{command.source[:200]} cannot be reused as {command.name[:200]}: put its content")
+    if not (is_private(command.name) and is_private(command.source)):
+        raise PermissionDenied(f"only private files are reused: put the content of {command.name[:200]}")
 
 
 def _check_end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: ClusterStateMachine) -> None:

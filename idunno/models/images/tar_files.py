@@ -66,6 +66,9 @@ class MemberReader(io.BufferedIOBase):
         self._tar, self._left = tar, member.size
         tar.seek(member.offset)
 
+    def readable(self) -> bool:
+        return True
+
     def read(self, size: int | None = -1, /) -> bytes:
         wanted = self._left if size is None or size < 0 else min(size, self._left)
         piece = self._tar.read(wanted)

@@ -60,7 +60,9 @@ class LedgerReady:
 
     def file_bytes(self, model: str, version: int) -> int:
         record = self._cluster.machine.registry.version(model, version)
-        return sum(file.size for file in record.files) if record is not None else 0
+        if record is None or record.needs.container:  # an image's size says nothing about its memory
+            return 0
+        return sum(file.size for file in record.files)
 
     def _is_running(self, job: str) -> bool:
         record = self._cluster.machine.ledger.find(job)

@@ -103,6 +103,9 @@ def _story(rng: random.Random, world: World, job: str) -> None:
     if world.machine.roster.machine_version >= 9:
         given = ModelConfig(env={f"V{version % 3}": job}, secrets=("S",))
         steps += [(SetConfig("claimed", given, ("env.V0",), {"S": job.encode()}), ALICE)]
+        layer = f".idunno/models/boxed/private/{job}/layer"
+        steps += [(c.BeginPut(layer, layer), ALICE), (c.CommitPut(layer, layer, 10, (block(job),)), ALICE)]
+        steps += [(c.LinkFile(f"{layer}-again", layer), ALICE)]
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)

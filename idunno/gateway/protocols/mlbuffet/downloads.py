@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from idunno.base.disk import Buffer
-from idunno.base.errors import NotFound
+from idunno.base.errors import InvalidArgument, NotFound
 from idunno.base.ids import check_file_name
 from idunno.client.connection.base import REQUEST_S
 from idunno.gateway.http.downloads import PIECE_BYTES, Send, sending
@@ -52,6 +52,10 @@ def download_name(stored: StoredModel) -> str:
 
 
 async def download(request: Request, cluster: Cluster, stored: StoredModel) -> None:
+    if stored.needs.container:
+        raise InvalidArgument(
+            f"{stored.settings.model} is a container's image: its owners get it with `idunno export --models DIR`"
+        )
     name = quote(download_name(stored), safe="").encode()
     # `curl -J` reads only the first form, and browsers prefer the second.
     with sending(

@@ -50,6 +50,7 @@ COMMANDS: list[c.Command] = [
     c.CommitPut("open", "other", 10, (block("x"),)),
     c.AbortPut("open", ""),
     c.PutSmall("p9", "file", small_block(b"x").block, b"x"),
+    c.LinkFile(".idunno/models/digits/private/r2/layer", ".idunno/models/digits/private/r1/layer"),
     c.DeleteFile("file"),
     c.Deploy("digits", "onnx", FILES, 0, 0, 1_000, 0, 0, (N1,)),
     c.Undeploy("digits"),

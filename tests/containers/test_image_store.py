@@ -1,0 +1,64 @@
+"""A worker's image store, with the real Podman."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from idunno.base.errors import ModelFailed
+from idunno.sandbox.containers.podman import Podman, remove_all
+from tests.support.samples.saved_images import layer
+from tests.unit.worker.images.support import Worker, version_of
+
+pytestmark = pytest.mark.core
+
+BASE, OLD, NEW = layer("base"), layer("old"), layer("new")
+
+
+@pytest.fixture
+def worker(tmp_path: Path) -> Iterator[Worker]:
+    if os.geteuid() != 0:
+        pytest.skip("only root can look into the store")
+    yield Worker(tmp_path, Podman(tmp_path))
+    remove_all(tmp_path)
+
+
+def unpacked(directory: Path) -> list[str]:
+    return sorted(path.name for path in Path(Podman(directory).images).glob("overlay/*/diff/*"))
+
+
+async def test_only_missing_layers_are_fetched_and_unused_ones_go(worker: Worker, tmp_path: Path) -> None:
+    await worker.load(version_of(BASE, OLD))
+    async with worker.held(version_of(BASE, NEW, OLD, NEW)):  # OLD on another parent
+        assert worker.fetched == [BASE, OLD, NEW]
+        await worker.images.sweep()
+        assert unpacked(tmp_path) == ["base", "new", "new", "old"]
+    await worker.images.sweep()
+    assert unpacked(tmp_path) == []
+
+
+async def test_an_image_and_one_built_on_it_go_independently(worker: Worker, tmp_path: Path) -> None:
+    step = {"created_by": "COPY", "created": "2020-01-01T00:00:00Z"}
+    parent, child = version_of(BASE, history=[step]), version_of(BASE, NEW, history=[step, step])
+    async with worker.held(parent):
+        await worker.load(child)
+        await worker.images.sweep()
+        assert unpacked(tmp_path) == ["base"]
+    async with worker.held(child):
+        await worker.images.sweep()
+        assert unpacked(tmp_path) == ["base", "new"]
+    await worker.images.sweep()
+    assert unpacked(tmp_path) == []
+
+
+async def test_the_layers_of_an_unfinished_load_go_after_a_restart(worker: Worker, tmp_path: Path) -> None:
+    with pytest.raises(ModelFailed):
+        await worker.load(version_of(BASE, OLD, b"this is no tar file" * 100, NEW))
+    assert unpacked(tmp_path) == ["base", "old"]
+    worker.restart()
+    await worker.images.sweep()
+    assert unpacked(tmp_path) == []
+    assert list(worker.folder.iterdir()) == []

@@ -1,0 +1,133 @@
+from __future__ import annotations
+
+import asyncio
+import gzip
+import json
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from idunno.base.errors import NoRoom
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models.hosted.needs import Needs
+from idunno.models.images.paths import config_path, layer_path
+from idunno.models.kinds.folders import ENTRY
+from idunno.sandbox.containers.podman import Podman
+from idunno.worker.hosting.model_code import Unresolvable
+from idunno.worker.images.store import ImageStore
+from tests.support.samples.saved_images import config_of, layer, sha
+from tests.support.state_machine import N1, block
+from tests.unit.worker.images.support import Worker, version_of
+
+pytestmark = pytest.mark.real_time
+
+BASE, CODE, OTHER = layer("base"), layer("code"), layer("other")
+VERSION = version_of(BASE, CODE)
+
+
+class FakePodman(Podman):
+    """Its disk is full when it has `capacity` images."""
+
+    def __init__(self) -> None:
+        self.ids: set[str] = set()
+        self.capacity = 100
+
+    async def run(self, arguments: Sequence[str], given: str = "", *, timeout_s: float = 0) -> str:
+        if arguments[0] == "pull":
+            self.ids.add(image_in(Path(given)))
+            if not await self.free_bytes():
+                await asyncio.Event().wait()
+        if arguments[0] == "rmi":
+            self.ids -= set(arguments)
+        return "\n".join(self.ids)
+
+    async def free_bytes(self) -> int:
+        return 10**12 if len(self.ids) < self.capacity else 0
+
+
+def image_in(layout: Path) -> str:
+    (name,) = json.loads((layout / "index.json").read_bytes())["manifests"][0]["annotations"].values()
+    return str(name.partition(":")[2])
+
+
+@pytest.fixture
+def podman(monkeypatch: pytest.MonkeyPatch) -> FakePodman:
+    fake = FakePodman()
+    monkeypatch.setattr(ImageStore, "free_bytes", fake.free_bytes)
+    monkeypatch.setattr("idunno.worker.images.store.sync_file_system", lambda folder: None)
+    monkeypatch.setattr("idunno.worker.images.store.DISK_CHECK_S", 0.01)
+    return fake
+
+
+@pytest.fixture
+def worker(tmp_path: Path, podman: FakePodman) -> Worker:
+    return Worker(tmp_path, podman)
+
+
+FORGED = {
+    "only the id": ({ENTRY: VERSION[ENTRY]}, "is missing"),
+    "no container": (VERSION | {ENTRY: b"{}"}, "not named"),
+    "other configuration": (VERSION | {config_path(sha(config_of([BASE, CODE]))): config_of([BASE])}, "match its id"),
+    "other layer in the same image": (VERSION | {layer_path(sha(CODE)): OTHER}, "match its digest"),
+    "other layer in a new image": (version_of(CODE) | {layer_path(sha(CODE)): OTHER}, "match its digest"),
+    "compressed": (version_of(gzip.compress(CODE)), "is compressed"),
+    "other architecture": (version_of(BASE, architecture="s390x"), "for linux/s390x"),
+    "a path as a digest": (version_of(BASE, rootfs={"diff_ids": ["sha256:../x"]}), "no SHA-256"),
+}
+
+
+@pytest.mark.parametrize("name", FORGED)
+async def test_a_hand_made_version_gets_nothing_of_another_image(worker: Worker, podman: FakePodman, name: str) -> None:
+    version, message = FORGED[name]
+    async with worker.held(VERSION) as image:
+        with pytest.raises(Unresolvable, match=message):
+            await worker.load(version)
+        await worker.images.sweep()
+        assert podman.ids == {image}
+        assert [path.stem for path in worker.folder.iterdir()] == [image]
+
+
+async def test_concurrent_versions_fetch_each_layer_once(worker: Worker) -> None:
+    await asyncio.gather(*map(worker.load, [VERSION, VERSION, version_of(BASE, OTHER, BASE)]))
+    assert worker.fetched == [BASE, CODE, OTHER]
+
+
+async def test_a_restart_keeps_only_the_images_of_versions_in_use(worker: Worker, podman: FakePodman) -> None:
+    image = await worker.load(VERSION)
+    await worker.load(version_of(OTHER))
+    files = (ModelFile(config_path(image), "file", worker.world.put("file"), 10, (block("x"),)),)
+    worker.world.do(c.Deploy("app", "web", files, 0, 0, 1_000, 0, 0, (N1,), needs=Needs(container="amd64")))
+    worker.restart()
+    await worker.images.sweep()
+    assert podman.ids == {image}
+    await worker.load(VERSION)
+    assert worker.fetched == [BASE, CODE, OTHER]
+    worker.world.do(c.Undeploy("app"))
+    await worker.images.sweep()
+    assert not podman.ids
+
+
+async def test_a_deleted_store_is_filled_again(worker: Worker, podman: FakePodman) -> None:
+    await worker.load(VERSION)
+    podman.ids.clear()
+    worker.restart()
+    assert {await worker.load(VERSION)} == podman.ids
+
+
+async def test_without_room_nothing_is_fetched_and_only_unheld_images_go(worker: Worker, podman: FakePodman) -> None:
+    await worker.load(version_of(BASE))
+    async with worker.held(VERSION) as image:
+        podman.capacity = 1
+        with pytest.raises(NoRoom, match="needs 1,074 MB of free disk space"):
+            await worker.load(version_of(OTHER))
+        assert (podman.ids, worker.fetched) == ({image}, [BASE, CODE])
+
+
+async def test_a_load_that_fills_the_disk_is_ended_and_removed(worker: Worker, podman: FakePodman) -> None:
+    podman.capacity = 1
+    with pytest.raises(NoRoom, match="became full"):
+        await worker.load(VERSION)
+    await worker.images.sweep()
+    assert (podman.ids, list(worker.folder.iterdir())) == (set(), [])
