@@ -40,9 +40,6 @@ class Layout:
             "layers": [_descriptor("layer.v1.tar", layer.digest, layer.size) for layer in layers],
         }
         entry = self._add("manifest.v1+json", encode(manifest))
-        # Podman removes an image without a name together with one that is built on it.
-        name = f"localhost/idunno:{hashlib.sha256(config).hexdigest()}"
-        entry["annotations"] = {"org.opencontainers.image.ref.name": name}
         (self.folder / "index.json").write_bytes(encode({"schemaVersion": 2, "manifests": [entry]}))
         (self.folder / "oci-layout").write_bytes(encode({"imageLayoutVersion": "1.0.0"}))
         for path in (self.folder, *self.folder.rglob("*")):

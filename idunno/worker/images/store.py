@@ -118,8 +118,12 @@ class ImageStore:
         return {line.removeprefix("sha256:") for line in output.split()}
 
     async def _remove_unrecorded(self, listed: set[str]) -> None:
-        if images := sorted(listed - self.loaded.keys()):
-            await self._podman.run(["rmi", "--force", *images], timeout_s=REMOVAL_S)
+        """Podman skips an image on which another one is built, so this may take several rounds.
+        Without --no-prune it would remove it with that one, even if it runs."""
+        tried: set[str] = set()
+        while (images := listed - self.loaded.keys()) and images != tried:
+            await self._podman.run(["rmi", "--force", "--no-prune", *sorted(images)], timeout_s=REMOVAL_S)
+            tried, listed = images, await self._listed()
 
     def _write_partial(self, image: VersionImage) -> None:
         with (self.folder / (image.id + PARTIAL)).open("wb") as file:

@@ -48,8 +48,9 @@ class FakePodman(Podman):
 
 
 def image_in(layout: Path) -> str:
-    (name,) = json.loads((layout / "index.json").read_bytes())["manifests"][0]["annotations"].values()
-    return str(name.partition(":")[2])
+    digest = json.loads((layout / "index.json").read_bytes())["manifests"][0]["digest"]
+    manifest = json.loads((layout / "blobs" / digest.replace(":", "/")).read_bytes())
+    return str(manifest["config"]["digest"].removeprefix("sha256:"))
 
 
 @pytest.fixture
