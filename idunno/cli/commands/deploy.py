@@ -172,6 +172,10 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     In a project's folder, its FastAPI or Flask app or its model is found: see
     `idunno docs projects`.
 
+    With --container, any HTTP server runs, with its own Python and system packages. PATH may then
+    be a Dockerfile. image:REGISTRY/NAME:TAG and image:./saved.tar are images that are already
+    built: see `idunno docs containers`.
+
     PATH may also be s3://BUCKET/KEY, hf:ORG/NAME[@REVISION] for a model on the Hugging Face Hub, or
     a folder that save_pretrained has written. With openai:URL[,URL...], an admin deploys
     OpenAI-compatible servers that already run, such as vLLM or Ollama.
@@ -190,7 +194,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     _check_usage(options)
     repeat_in_suggestions(but={"name", "path", "dry_run", *ProjectFlags.__annotations__})
     if options["dry_run"]:
-        _show_plan(_with_settings(_request(name, path, options)), path)
+        _show_plan(_request(name, path, options), path)
         return
     if not (options["yes"] or options["keep_owner"]):
         owners.ask_before_taking(name)
@@ -319,6 +323,7 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
             sent=bar.phase(f"{name}: sending") if bar else None,
             progress=terminal.show_progress,
             confirm_dropped=lambda: terminal.confirm_dropped(bar),
+            building=bar.below if bar else None,
         )
         info = await run_deploy(cluster, request, listener)
 
@@ -408,8 +413,9 @@ def _version_notes(info: ModelInfo, options: DeployOptions, urls: list[str]) -> 
         yield f"it is served at {url}"
 
 
-def _with_settings(request: DeployRequest) -> DeployRequest:
-    """The request of a dry run, with the settings of its name if a cluster answers."""
+def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool]:
+    """The request of a dry run, with the settings of its name if a cluster answers, and whether
+    the name remembers a container."""
     import asyncio
 
     from idunno.client.connection.locate import locate
@@ -423,17 +429,19 @@ def _with_settings(request: DeployRequest) -> DeployRequest:
     except (IdunnoError, OSError) as error:
         if is_expected:
             note(f"the settings of {request.model} are not considered: {error}")
-        return request
+        return request, False
 
 
-async def _read_settings(request: DeployRequest, where: str | None, timeout_s: float) -> DeployRequest:
+async def _read_settings(request: DeployRequest, where: str | None, timeout_s: float) -> tuple[DeployRequest, bool]:
+    from idunno.client.deploy.container_choice import remembers_container
     from idunno.client.serving.stored import kept_files
     from idunno.features.config.client import config_of
 
     async with await connect(where, timeout_s) as cluster:
         config = await config_of(cluster, request.model)
         kept = await kept_files(cluster, request.model, config)
-    return replace(request, project=replace(request.project, config=config, kept_files=kept))
+        has_container = await remembers_container(cluster, request.model)
+    return replace(request, project=replace(request.project, config=config, kept_files=kept)), has_container
 
 
 def _show_plan(request: DeployRequest, path: str) -> None:
@@ -441,11 +449,15 @@ def _show_plan(request: DeployRequest, path: str) -> None:
     from idunno.models.kinds import size_text
     from idunno.models.projects.sending import summary
 
-    plan = dry_run(request, path)
-    lines = [f"{request.model} would be of kind {plan.runtime}", *plan.notes, "sent:"]
+    request, has_container = _with_settings(request)
+    plan = dry_run(request, path, remembers_container=has_container)
+    lines = [f"{request.model} would be of kind {plan.runtime}", *plan.notes]
+    lines.append("the build gets:" if plan.dockerfile else "sent:")
     lines += [f"  {file} ({size_text(size)})" for file, size in plan.files.items()]
     if left_out := [f"  {line}" for line in summary(plan.left_out, plan.files)]:
         lines += ["left out:", *left_out]
+    if plan.dockerfile:
+        lines += ["Dockerfile:", *(f"  {line}" for line in plan.dockerfile.expandtabs().splitlines())]
     for text in plan.warnings:
         lines += f"warning: {text}".split("\n")
     result(plan, "\n".join(map(render.printable, lines)))

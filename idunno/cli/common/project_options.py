@@ -25,6 +25,11 @@ class ProjectFlags(TypedDict):
     env_file: str | None
     secrets: tuple[str, ...]
     network: list[int]
+    container: bool | None
+    command: str
+    port: int
+    python: str
+    apt: tuple[str, ...]
 
 
 def project_of(flags: ProjectFlags) -> ProjectOptions:
@@ -39,6 +44,11 @@ def project_of(flags: ProjectFlags) -> ProjectOptions:
         relax=flags["relax"],
         env=flags["env"],
         env_file=as_path(flags["env_file"]),
+        container=flags["container"],
+        command=flags["command"],
+        port=flags["port"],
+        python=flags["python"],
+        apt=flags["apt"],
     )
 
 
@@ -57,6 +67,14 @@ def ports(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) ->
         if not word.isdecimal() or len(word) > 5 or not 0 < int(word) < 65536:
             raise click.BadParameter(f"write TCP ports, such as 5432,443, not {word[:80]!r}; hosts cannot be limited")
     return [int(word) for word in words]
+
+
+def _port(ctx: click.Context, param: click.Parameter, given: int | None) -> int:
+    return given or 0
+
+
+def _packages(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(",".join(given).replace(",", " ").split())
 
 
 project_options: Final = together(
@@ -94,6 +112,25 @@ project_options: Final = together(
         callback=ports,
         metavar="PORTS",
         help="Let it connect to these TCP ports of any host, such as 5432,443. An admin must have granted them.",
+    ),
+    click.option(
+        "--container/--no-container",
+        default=None,
+        help="Build the project's Dockerfile, or write one, and run that image. [default: as the last version]",
+    ),
+    click.option(
+        "--command", default="", metavar="LINE", help="What starts the container's server. [default: its own]"
+    ),
+    click.option(
+        "--port",
+        type=click.IntRange(1, 65535),
+        callback=_port,
+        metavar="PORT",
+        help="Where that server listens, if it opens several.",
+    ),
+    click.option("--python", default="", metavar="X.Y", help="The Python of a container without a Dockerfile."),
+    repeated(
+        "--apt", callback=_packages, metavar="PACKAGE", help="A Debian package for such a container. May be repeated."
     ),
 )
 

@@ -72,6 +72,8 @@ class Deadline:
 
 
 class Base:
+    _may_build = False  # whether a deploy may use this machine's Podman or Docker; never in a gateway
+
     def __init__(self, session: Session, files: FileClient, timeout_s: float | None) -> None:
         self.session = session
         self._file_client = files

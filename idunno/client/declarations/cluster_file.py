@@ -77,6 +77,12 @@ class ModelEntry(msgspec.Struct, frozen=True):
     env_file: str = ""
     secrets: list[str] = []
     network: list[Annotated[int, msgspec.Meta(ge=1, le=65535)]] = []
+    container: bool | None = None
+    """None: as the last version."""
+    command: str = ""
+    port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
+    python: str = ""
+    apt: list[str] = []
     config: ModelConfig | None = None
     """All settings of the name. None leaves them as they are."""
 
@@ -86,7 +92,19 @@ class ModelEntry(msgspec.Struct, frozen=True):
             folder / Path(name).expanduser() if name else None for name in (self.requirements, self.env_file)
         )
         return ProjectOptions(
-            self.web, self.route, requirements, self.relax, self.env, env_file, tuple(self.groups), tuple(self.extras)
+            web=self.web,
+            route=self.route,
+            requirements=requirements,
+            relax=self.relax,
+            env=self.env,
+            env_file=env_file,
+            groups=tuple(self.groups),
+            extras=tuple(self.extras),
+            container=self.container,
+            command=self.command,
+            port=self.port,
+            python=self.python,
+            apt=tuple(self.apt),
         )
 
     @property

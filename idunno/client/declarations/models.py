@@ -16,10 +16,12 @@ import msgspec
 from idunno.base.errors import InvalidArgument, NotFound
 from idunno.client import compat
 from idunno.client.connection.base import log
+from idunno.client.containers.places import IMAGE, archive_in, is_image
 from idunno.client.declarations import cluster_file, rollouts
 from idunno.client.declarations.cluster_file import ModelEntry
 from idunno.client.declarations.current import entry_with
 from idunno.client.declarations.steps import Change, Step, differences
+from idunno.client.deploy.container_choice import choose_container
 from idunno.client.deploy.finding import NO_PROJECT, find_files, project_at
 from idunno.client.deploy.request import DeployRequest, Listener, Rollout
 from idunno.client.deploy.steps import run_deploy
@@ -52,6 +54,7 @@ class Wanted(NamedTuple):
     resolved: Resolved
     fingerprint: str
     is_serving: bool = False  # by its files, so also if it was deployed without a fingerprint
+    is_container: bool = False
 
 
 async def model_steps(
@@ -77,15 +80,16 @@ async def model_steps(
     request = _request(name, entry, folder, keep_owner=keep_owner)
     config = await config_of(cluster, name) if entry.config is None else entry.config  # as the deploy will find it
     provisions = await provisions_of(cluster, name, request.project, request.secrets, request.ports, config)
-    resolved, fingerprint, is_serving = await _wanted(cluster, entry, request, provisions, folder, stored)
+    resolved, fingerprint, is_serving, is_container = await _wanted(cluster, entry, request, provisions, folder, stored)
     alias = resolved.followed
     provisions.check_source(resolved.source, alias)
     shown = f"{alias} ({resolved.source})" if alias else entry.path
     request = replace(request, path=replace(resolved, followed=FROM_FILE + alias, inherits_needs=False))
+    listener = Listener(told=log.warning) if is_container else Listener()  # a long build must not be silent
     if stored is None:
         await machines.check(cluster, name, entry.needs)
         return [
-            Step(Change("add", "model", name, shown), partial(run_deploy, cluster, request, Listener()), is_deploy=True)
+            Step(Change("add", "model", name, shown), partial(run_deploy, cluster, request, listener), is_deploy=True)
         ]
 
     # How the stored files would run with the entry's keys.
@@ -109,7 +113,7 @@ async def model_steps(
     if history.serving:  # else there is nothing to compare it with
         request = replace(request, rollout=Rollout(canary=entry.canary, rule=entry.rule or None, strict=entry.strict))
     change = _new_version(request, shown, spec.needs.resolved(), stored, in_rollout=in_rollout)
-    return [Step(change, partial(run_deploy, cluster, request, Listener()), is_deploy=True)]
+    return [Step(change, partial(run_deploy, cluster, request, listener), is_deploy=True)]
 
 
 def _request(name: str, entry: ModelEntry, folder: Path, *, keep_owner: bool) -> DeployRequest:
@@ -203,6 +207,14 @@ async def _wanted(
 ) -> Wanted:
     """What the entry's path stands for now. It is downloaded only if nothing else tells."""
     project, choices = request.project, request.choices
+    place = await asyncio.to_thread(_from_folder, entry.path, folder)
+    if await choose_container(cluster, replace(request, path=place)):
+        from idunno.client.declarations.containers import compare_container  # other models need none of it
+
+        resolved = await sources.resolve(cluster, place)
+        request = replace(request, project=project_at(resolved, request, provisions))
+        fingerprint, is_serving = await compare_container(cluster, resolved, request, stored)
+        return Wanted(resolved, fingerprint, is_serving, is_container=True)
     if (source := source_of(entry.path)) is not None:
         project.refuse_for(NO_PROJECT)
         before = await origin_of_version(cluster, stored)
@@ -228,6 +240,16 @@ async def _wanted(
         fingerprint = await asyncio.to_thread(fingerprint_of_files, found)
         found = await compat.with_installable_lock(cluster, found)
         return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored))
+
+
+def _from_folder(path: str, folder: Path) -> str | Path:
+    """A file, folder or archive of the cluster file in `folder`. Other sources stay as they are."""
+    local = folder / os.path.expanduser(path)
+    if ":" not in path or os.path.exists(local):
+        return local
+    if is_image(path) and (archive := archive_in(path)) is not None:
+        return f"{IMAGE}{(folder / archive).absolute()}"
+    return path
 
 
 async def _is_serving_number(cluster: Client, entry: ModelEntry, choices: Choices, stored: StoredModel | None) -> bool:

@@ -73,7 +73,7 @@ def _files(plan: VersionPlan) -> Iterator[str]:
     from idunno.models.projects.sending import summary  # it would slow every command
 
     found = plan.source.found
-    if len(found.local) > 1 and plan.request.example is None:
+    if len(found.local) > 1 and plan.request.example is None and found.image is None:
         yield f"{plan.source.project.path} is sent as {found.listed()}"
     if left_out := "; ".join(summary(found.left_out, [file.name for file in found.files])):
         yield f"left out: {left_out}; {IGNORE} changes that"

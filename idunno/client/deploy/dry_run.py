@@ -5,16 +5,20 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.announcing import settings_note
+from idunno.client.deploy.container_choice import is_container, remembered_note
 from idunno.client.deploy.env_files import check_hides_secrets
 from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.serving.predictions import encoded
 from idunno.features.replicas import client as replicas
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
+from idunno.models.kinds import FoundModel, size_text
 from idunno.models.kinds.repositories import Choices
 from idunno.models.runs.options import ProjectOptions, as_names, as_path
 from idunno.models.runs.spec import RecordedFlags, run_spec
@@ -30,6 +34,7 @@ class DeployPlan:
     left_out: dict[str, str]  # the reason for each file or folder that is not
     notes: list[str]  # what was chosen
     warnings: list[str]  # what the version would lack
+    dockerfile: str = ""  # the text that builds its container's image; `files` is then what the build gets
 
 
 def plan_deploy(
@@ -48,6 +53,11 @@ def plan_deploy(
     relax: bool = False,
     env: Mapping[str, str] | None = None,
     env_file: str | os.PathLike[str] | None = None,
+    container: bool | None = None,
+    command: str = "",
+    port: int = 0,
+    python: str = "",
+    apt: Sequence[str] = (),
     workers: int = 0,
     workers_min: int = 0,
     workers_max: int = 0,
@@ -73,19 +83,61 @@ def plan_deploy(
             relax=relax,
             env=env or {},
             env_file=as_path(env_file),
+            container=container,
+            command=command,
+            port=port,
+            python=python,
+            apt=as_names(apt),
         ),
         counts=WorkerCounts(workers, workers_min, workers_max),
     )
     return dry_run(request, path)
 
 
-def dry_run(request: DeployRequest, path: str | os.PathLike[str]) -> DeployPlan:
+def dry_run(request: DeployRequest, path: str | os.PathLike[str], *, remembers_container: bool = False) -> DeployPlan:
     """The steps of a deploy that need no cluster. Raises InvalidArgument, OSError."""
-    local, model = example_or_path(path), request.model
+    access = Access(tuple(request.secrets), tuple(request.ports))
+    request = replace(request, project=replace(request.project, model=request.model, access=access))
+    if is_container(request, is_remembered=remembers_container):
+        return _of_container(request, path if isinstance(path, str) else Path(path))
+    local = example_or_path(path)
     if ":" in str(local) and not local.exists():
         raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
-    project = replace(request.project, model=model, access=Access(tuple(request.secrets), tuple(request.ports)))
-    found = find_local_files(local, replace(request, project=project))
+    return _of_files(request, find_local_files(local, request))
+
+
+def _of_container(request: DeployRequest, path: str | Path) -> DeployPlan:
+    # These would slow `import idunno`.
+    from idunno.client.containers.images import linux_architecture
+    from idunno.client.containers.versions import container_version
+    from idunno.client.deploy.containers import container_plan
+    from idunno.models.images.archive import read_archive
+
+    container = container_plan(path, request, _expected_files(request))
+    image = read_archive(container.archive) if container.archive else None
+    plan = _of_files(request, container_version(container, image))
+    if (build := container.build) is not None:
+        notes = [*filter(None, [remembered_note(request)]), *build.notes(), *plan.notes]
+        context = build.context
+        return replace(plan, files=context.sizes(), left_out=context.left_out, notes=notes, dockerfile=build.text)
+    if image is None:
+        note = f"a dry run does not read {container.reference}, whose command may ask for another number of processes"
+    else:
+        architecture = linux_architecture(f"{image.os}/{image.architecture}")
+        note = f"the image {image.id[:12]} is for {architecture}, and has {size_text(image.size)}"
+    return replace(plan, notes=[note, *plan.notes])
+
+
+def _expected_files(request: DeployRequest) -> list[Path]:
+    if request.expect is None:
+        return []
+    from idunno.features.expect.client.table import read  # it loads the readers of tables
+
+    return read(request.expect, encoded).files()
+
+
+def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
+    model, project = request.model, request.project
     check_hides_secrets(found, project.kept_files, project.config)
     flags = RecordedFlags(project.access, request.needs, request.counts)
     spec = run_spec(found.runtime, found.run_files, flags, project.config)

@@ -34,13 +34,21 @@ def check_hides_env_files(found: FoundModel, serving: StoredModel | None, config
 def check_hides_secrets(found: FoundModel, published: Set[str], config: ModelConfig) -> None:
     """Raises InvalidArgument if a file that is not yet `published` sets a secret of the name."""
     for file in found.files if config.secrets else ():
-        if file.path is None or file.name in published or _CODE_OR_TEMPLATE.search(file.name):
+        if file.path is None or file.name in published:
             continue
-        if (secrets := _secrets_in(file.path, config)) and not _is_wanted(file.name, file.path):
+        if secrets := secrets_set_by(file.name, file.path, config):
             raise InvalidArgument(
                 f"every user could read {file.name}, which sets the secret {some_of(secrets)}: "
                 f"name it in {IGNORE}, or write `!{file.name}` there to send it"
             )
+
+
+def secrets_set_by(name: str, path: Path, config: ModelConfig) -> list[str]:
+    """The secrets of the name that a file sets, unless the project asks to send it."""
+    if not config.secrets or _CODE_OR_TEMPLATE.search(name):
+        return []
+    secrets = _secrets_in(path, config)
+    return secrets if secrets and not _is_wanted(name, path) else []
 
 
 def _is_wanted(name: str, path: Path) -> bool:

@@ -14,6 +14,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
+from idunno.client.deploy.container_choice import choose_container
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.hub.downloads import STALL_S, download
 from idunno.client.hub.sources import source_of, suggestion
@@ -53,6 +54,7 @@ async def find_source(
     client: Base, request: DeployRequest, provisions: Provisions, listener: Listener, copies: AsyncExitStack
 ) -> Source:
     """The source of the request. Files that are downloaded or saved last as long as `copies`."""
+    is_container = await choose_container(client, request)
     expectation = None
     checks: list[Check] = []
     if request.expect is not None:
@@ -73,6 +75,13 @@ async def find_source(
     resolved = sources.with_options(await sources.resolve(client, request.path), request.project)
     provisions.check_source(resolved.source)
     project = project_at(resolved, request, provisions)
+    if is_container:
+        from idunno.client.deploy.containers import find_container  # it would slow other deploys
+
+        expected = await asyncio.to_thread(expectation.table.files) if expectation else []
+        request = replace(request, project=project)
+        found, fingerprint = await find_container(client, resolved, request, expected, listener, copies)
+        return Source(found, resolved, replace(project, container=True), resolved.source, fingerprint, checks)
     found = await find_files(client, resolved, replace(request, project=project), listener, copies)
     if expectation is not None:
         found = await asyncio.to_thread(expectation.table.withheld_from, found)

@@ -92,6 +92,11 @@ class Models(Base):
         env_file: str | os.PathLike[str] | None = None,
         secrets: Sequence[str] = (),
         network: Sequence[int] = (),
+        container: bool | None = None,
+        command: str = "",
+        port: int = 0,
+        python: str = "",
+        apt: Sequence[str] = (),
         downloaded: Callable[[int, int], None] | None = None,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
@@ -111,6 +116,12 @@ class Models(Base):
         without a wheel give way to the nearest releases. Its code gets the variables in `env`,
         which every user can read, and as secrets those in `env_file` and those that `secrets`
         names. It may connect to the TCP ports in `network`: see `idunno docs your-project`.
+
+        With `container=True`, this machine's Podman or Docker builds the project's Dockerfile, or
+        one that idunno writes for the version `python` and the Debian packages in `apt`. The name
+        remembers that, until `container=False`. The strings "image:REGISTRY/NAME:TAG" and
+        "image:./saved.tar" name an image that is already built. `command` is the line that starts
+        its server, and `port` is where that listens: see `idunno docs containers`.
 
         These arguments are for this version only. They override the settings of the name, which
         last: see `set_config`.
@@ -181,6 +192,11 @@ class Models(Base):
                 relax=relax,
                 env=env or {},
                 env_file=as_path(env_file),
+                container=container,
+                command=command,
+                port=port,
+                python=python,
+                apt=as_names(apt),
             ),
             counts=WorkerCounts(workers, workers_min, workers_max),
             secrets=as_names(secrets),

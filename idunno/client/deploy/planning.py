@@ -50,6 +50,11 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     await _check_keeps_app(client, request.model, found)
     flags = RecordedFlags(checked.provisions.access, request.needs, request.counts)
     spec = await asyncio.to_thread(run_spec, found.runtime, found.run_files, flags, checked.provisions.config)
+    if spec.launch.container is not None and found.image is None:
+        raise InvalidArgument(
+            "these are the files of a container version, but no image is read from them: deploy its project, or a "
+            "folder of `idunno export --models` on this machine"
+        )
     found = replace(found, warnings=unsupplied(found.warnings, spec.config))
     await asyncio.to_thread(check_variables, found, spec)
 

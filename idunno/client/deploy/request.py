@@ -67,6 +67,7 @@ class Listener:
     sent: Callable[[int, int], None] | None = None
     progress: Callable[[ModelInfo], None] | None = None
     confirm_dropped: Callable[[], None] | None = None  # after the warning on dropped flags; it raises to refuse
+    building: Callable[[str], None] | None = None  # gets the newest line of an engine, and "" at its end
 
     def inform(self, text: str) -> None:
         (self.told or log.info)(text)

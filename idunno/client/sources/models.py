@@ -16,6 +16,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
+from idunno.client.containers.places import archive_in, is_image
 from idunno.client.files.remote import as_remote, is_in_bucket, local_copy
 from idunno.client.files.transfer import Progress
 from idunno.client.hub.sources import source_of
@@ -43,6 +44,8 @@ async def resolve(client: Base, path: str | os.PathLike[str] | Resolved) -> Reso
         return path
     if not isinstance(path, str):
         return Resolved(Path(path))
+    if is_image(path):
+        return Resolved(path, "" if archive_in(path) else path)
     if not is_remote(path):
         _check_scheme(path)
         return Resolved(path)
@@ -58,7 +61,7 @@ def _check_scheme(path: str) -> None:
     if (scheme := _SCHEME.match(path)) and not path.lower().startswith(_OTHER_SCHEMES) and not os.path.exists(path):
         raise InvalidArgument(
             f"a model cannot be deployed from {scheme[0]} (unsupported scheme): give a local path, sdfs:, s3://, "
-            "models:/, runs:/ or hf:"
+            "models:/, runs:/, image: or hf:"
         )
 
 

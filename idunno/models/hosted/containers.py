@@ -20,8 +20,8 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     exposed: tuple[int, ...] = ()  # the TCP ports of EXPOSE
     port_variable: int = 0  # the image's own value of $PORT
     # These two are for the client of the next deploy.
-    flags: tuple[tuple[str, ...], ...] = ()  # `--command`, `--port`, `--python` and `--apt`, with their values
-    fingerprint: str = ""  # of the sources and options that the version is made of
+    flags: tuple[tuple[str, str], ...] = ()  # `--command`, `--port`, `--python` and `--apt`, with their values
+    fingerprint: str = ""  # of the image's sources, or its id in the engine
 
 
 def own_architecture() -> str:

@@ -32,6 +32,7 @@ class RunConfig(msgspec.Struct, frozen=True, rename="pascal"):
     volumes: dict[str, object] | None = None
     user: str | None = None
     working_dir: str | None = None
+    healthcheck: dict[str, object] | None = None
 
 
 class _RootFs(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from idunno.base.text import some_of
+from idunno.models.hosted.containers import Container
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.runs.options import OTHER_WORDS
 from idunno.models.runs.spec import RunSpec
@@ -24,7 +25,8 @@ class Dropped(NamedTuple):
 
 
 def dropped_flags(old: RunSpec, new: RunSpec, env_file: str) -> list[Dropped]:
-    """The route, variables, secrets and ports. `env_file`: how to name the old version's."""
+    """The route, variables, secrets, ports and a container's options. `env_file`: how
+    to name the old version's."""
     dropped = []
     if old.launch.route and not new.launch.route:
         dropped.append(Dropped(f"the route {old.launch.route}", "--route", old.launch.route, is_setting=False))
@@ -38,7 +40,19 @@ def dropped_flags(old: RunSpec, new: RunSpec, env_file: str) -> list[Dropped]:
         Dropped(f"the variable {name}", "--env-file", env_file) for name in access.env_file if name not in supplied
     ]
     dropped += [Dropped(f"port {port}", "--network", str(port)) for port in access.ports if port not in new.ports]
-    return dropped
+    return [*dropped, *_of_container(old.launch.container, new.launch.container)]
+
+
+def _of_container(old: Container | None, new: Container | None) -> list[Dropped]:
+    """Another value replaces a flag, except for `--apt`, whose values add up."""
+    if old is None or new is None:
+        return []
+    replaced = {flag for flag, _ in new.flags} - {"--apt"}
+    return [
+        Dropped(f"{flag} {_quoted(value)}", flag, value, is_setting=False)
+        for flag, value in old.flags
+        if flag not in replaced and (flag, value) not in new.flags
+    ]
 
 
 def dropped_counts(old: WorkerCounts, new: WorkerCounts, of_name: WorkerCounts) -> list[Dropped]:

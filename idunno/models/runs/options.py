@@ -82,10 +82,10 @@ class ProjectOptions:
             flags.append(("--container",))
         return [*flags, *self.container_flags()]
 
-    def container_flags(self) -> list[tuple[str, ...]]:
+    def container_flags(self) -> list[tuple[str, str]]:
         """The given options that need a container."""
         single = {"--command": self.command, "--port": self.port, "--python": self.python}
-        flags: list[tuple[str, ...]] = [(flag, str(value)) for flag, value in single.items() if value]
+        flags = [(flag, str(value)) for flag, value in single.items() if value]
         return [*flags, *(("--apt", name) for name in self.apt)]
 
     def deploy_command(self) -> str:
@@ -98,7 +98,7 @@ class ProjectOptions:
 
     def relaxed(self, failure: str, commands: str) -> str:
         """These commands, or else its own, with `--relax`; "" unless the failure advises that."""
-        if self.relax or not self.path or "--relax" not in failure:
+        if self.relax or self.container or not self.path or "--relax" not in failure:
             return ""
         lines = (commands or self.deploy_command()).splitlines()
         return "\n".join(f"{line} --relax" for line in lines)

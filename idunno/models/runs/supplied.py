@@ -26,6 +26,8 @@ def _is_supplied(difference: str, config: ModelConfig) -> bool:
     if match := _LACKS_VARIABLE.search(difference):
         name = match[1] or match[2]
         return name in config.env or name in config.secrets
+    if ": HEALTHCHECK is not run" in difference:
+        return bool(config.health)
     # As with the flag, any secrets count: the declared file is often not in the project.
     return difference.endswith(_LACKS_ENV_FILE) and bool(config.secrets)
 

@@ -75,12 +75,16 @@ class ExpectedTable:
         folders = [self.path.parent, Path()] if self.path else [Path()]
         return next((folder / cell for folder in folders if os.path.isfile(folder / cell)), None)
 
+    def files(self) -> list[Path]:
+        """Its own file, and those that are its rows."""
+        columns = [name for name in self.columns if self.file_of(self.rows[0].get(name))]
+        paths = [self.path, *(self.file_of(cell) for name in columns for cell in self.cells(name))]
+        return list(filter(None, paths))
+
     def withheld_from(self, found: FoundModel) -> FoundModel:
         """The model without this table's file, and without the files that are its rows. Raises
         InvalidArgument, OSError."""
-        columns = [name for name in self.columns if self.file_of(self.rows[0].get(name))]
-        paths = [self.path, *(self.file_of(cell) for name in columns for cell in self.cells(name))]
-        private = set(map(_identity, filter(None, paths)))
+        private = set(map(_identity, self.files()))
         names = [file.name for file in found.files if file.path and _identity(file.path) in private]
         if not names:
             return found

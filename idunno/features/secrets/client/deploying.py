@@ -89,6 +89,6 @@ def check_variables(found: FoundModel, spec: RunSpec) -> None:
 def late_variables_note(spec: RunSpec) -> str:
     """A note on the variables that are read before they are set; "" if there are none."""
     late = [name for name in (*sorted(spec.variables), *spec.secrets) if READ_AT_START.fullmatch(name)]
-    if not late:
+    if not late or spec.launch.container is not None:
         return ""
     return f"{some_of(late)} may have no effect: variables are set after Python and NumPy have started"

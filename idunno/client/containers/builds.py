@@ -1,0 +1,103 @@
+"""Plans the build of a project's image. This needs no engine, and runs none of its code."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TypeAlias
+
+from blake3 import blake3
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.containers.context import BuildContext
+from idunno.client.containers.dockerfiles import OwnBuild, own_build
+from idunno.client.containers.selection import Selection
+from idunno.models.dockerfiles.writing import WrittenDockerfile, write_dockerfile
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.runs.options import ProjectOptions
+from idunno.models.starts.recipes import Recipe, of_dockerfile
+
+WhyPrivate: TypeAlias = Callable[[str, Path], str]
+"""Takes a file's name and path, and returns why this deploy must leave it out, or ""."""
+
+
+@dataclass(frozen=True, slots=True)
+class Build:
+    """All that the engine gets."""
+
+    project: OwnBuild
+    text: str  # of the Dockerfile
+    context: BuildContext
+    warnings: list[str]  # for the deployer only
+    written: WrittenDockerfile | None = field(repr=False)  # None: the Dockerfile is the project's own
+
+    @property
+    def recipe(self) -> Recipe:
+        """What the Dockerfile says, without what its base adds."""
+        return of_dockerfile(self.project.dockerfile or "Dockerfile", self.text, self.project.service)
+
+    def notes(self) -> Iterator[str]:
+        project = self.project
+        if self.written is not None:
+            yield from self.written.notes
+        else:
+            service = f", as {project.service.source} says" if project.service else ""
+            yield f"the image is built by {project.folder.root / project.dockerfile} from {self.context.root}/{service}"
+        for name in self.context.emptied:
+            yield f"the Dockerfile copies {name}, and gets an empty file in its place"
+
+    def masked(self, output: str) -> str:
+        """The engine's output without the credentials of the user's package index."""
+        for secret in self.written.hidden if self.written else ():
+            output = output.replace(secret, "***")
+        return output
+
+    def digest(self) -> str:
+        """The same for the same sources, whatever their bases are now. Raises OSError."""
+        service = self.project.service or Recipe("", "service")
+        choices = service.build_target, service.build_arguments, service.entrypoint, service.command
+        return blake3(ascii((self.text, choices, self.context.digest())).encode()).hexdigest(16)
+
+    def prepare(self, scratch: Path) -> list[str]:
+        """Fill a private folder, and return the arguments of `build`. Raises OSError."""
+        dockerfile, context = scratch / "Dockerfile", scratch / "context"
+        dockerfile.write_bytes(self.text.encode())
+        self.context.copy_to(context)
+        words = ["--file", str(dockerfile)]
+        if (service := self.project.service) is not None:
+            words += [f"--build-arg={name}={value}" for name, value in service.build_arguments.items()]
+            if service.build_target:
+                words.append(f"--target={service.build_target}")
+        if self.written is not None:
+            for number, (name, value) in enumerate(self.written.secrets.items()):
+                secret = scratch / f"secret-{number}"
+                secret.write_bytes(value)
+                words.append(f"--secret=id={name},src={secret}")
+        return [*words, str(context)]
+
+
+def plan_build(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> Build:
+    """`path`: a folder, or a Dockerfile. Raises InvalidArgument, OSError."""
+    project = own_build(path, options)
+    if project.dockerfile:
+        how = f"change that file, or name it in {IGNORE} to have idunno write one"
+        refuse_writing_options(options, f"a project with its own {project.dockerfile}", how)
+    text = project.folder.text(project.dockerfile) if project.dockerfile else ""
+    selection = Selection(project.folder, project.directory, project.dockerfile, text)
+    context = selection.context
+    for name in context.files():
+        if why := why_private(name, context.root / name):
+            context.withhold(name, why)
+    selection.empty_copied_env_files()
+    written = None if project.dockerfile else write_dockerfile(path, options, context.sizes())
+    return Build(project, written.text if written else text, context, list(selection.warnings()), written)
+
+
+def refuse_writing_options(options: ProjectOptions, what: str, how: str) -> None:
+    """Raises InvalidArgument for an option of the Dockerfile that idunno writes."""
+    if options.web:
+        raise InvalidArgument(f"--web does not apply to {what}: omit it, or start another app with `--command`")
+    for flag, *_ in options.flags():
+        if flag in ("--python", "--apt", "--requirements", "--group", "--extra"):
+            raise InvalidArgument(f"{flag} does not apply to {what}: {how}")

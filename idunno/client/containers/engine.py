@@ -1,0 +1,163 @@
+"""The user's own Podman or Docker, with its images, build cache and credentials."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import uuid
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.text import one_line
+from idunno.client.connection.base import Deadline
+from idunno.client.containers.processes import Outcome, run_command
+
+PODMAN: Final = "podman"
+DOCKER: Final = "docker"
+ENGINE_VARIABLE: Final = "IDUNNO_ENGINE"
+CACHE_REPOSITORY: Final = "localhost/idunno-cache"
+QUERY_S: Final = 60.0
+"""For a command that moves no layers. It may wait for the lock of another build."""
+SILENCE_S: Final = 3600.0
+"""How long a build, pull or export may print nothing. A compiler under pip is silent."""
+_ANSWER: Final = "answer="
+"""Marks the result of a query among the engine's warnings."""
+_PLATFORM_QUERIES: Final = {
+    PODMAN: (("info",), "{{.Host.OS}}/{{.Host.Arch}}"),
+    DOCKER: (("version",), "{{.Server.Os}}/{{.Server.Arch}}"),
+}
+_DOCKER_VARIABLES: Final = {"BUILDKIT_PROGRESS": "plain", "BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
+_ADVICE: Final = {
+    r"(?i)exec format error": "install qemu-user-static to build for another architecture, or build on such a machine",
+    r"(?i)no space left": "free some disk space, or set TMPDIR to a larger disk",
+    r"short-name .* (did not resolve|enforced)": "name the image with its registry, such as docker.io/",
+    r"(?i)unauthorized:|authentication required|pull access denied|no basic auth|resource is denied": (
+        "check the image's name, and run `{engine} login REGISTRY`"
+    ),
+    r"no (image found in|matching manifest)": "choose an image for the workers' architecture",
+    r"requires BuildKit|unknown flag: --secret": "install Docker's buildx plugin",
+}
+
+
+class LocalImage(NamedTuple):
+    """An image in the engine's store."""
+
+    id: str
+    platform: str
+    has_tags: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Engine:
+    """An engine that answers. Its methods raise Unavailable at their deadline."""
+
+    name: str
+    platform: str  # its own, as in "linux/amd64"
+
+    async def image(self, reference: str) -> LocalImage | None:
+        """None if it does not have the image. No registry is asked."""
+        template = "{{.Id}} {{.Os}}/{{.Architecture}} {{len .RepoTags}}"
+        match _answer(await _query(self.name, ("image", "inspect", reference), template)).split():
+            case [image_id, platform, tags]:
+                return LocalImage(image_id.removeprefix("sha256:"), platform, tags != "0")
+        return None
+
+    async def pull(self, reference: str, platform: str, deadline: Deadline, on_line: Callable[[str], None]) -> None:
+        """Raises InvalidArgument."""
+        outcome = await run_command([self.name, "pull", "--platform", platform, reference], deadline, on_line)
+        self._check(outcome, f"could not pull {reference}", "check the image's name, and that its registry answers")
+
+    async def build(
+        self, arguments: Sequence[str], platform: str, deadline: Deadline, on_line: Callable[[str], None]
+    ) -> None:
+        """Raises InvalidArgument."""
+        words = [self.name, "build", "--force-rm"]
+        if self.name == PODMAN:
+            words += ["--layers", "--format", "docker"]  # its default format ignores SHELL
+        # With --platform, Podman asks a registry even for a base that it has.
+        if self.name == DOCKER or platform != self.platform:
+            words += ["--platform", platform]
+        outcome = await run_command([*words, *arguments], deadline, on_line, _DOCKER_VARIABLES)
+        self._check(outcome, "could not build the image", "correct that, and run the command again")
+
+    async def save(self, reference: str, archive: Path, deadline: Deadline) -> None:
+        """Raises InvalidArgument."""
+        outcome = await run_command([self.name, "save", "--output", str(archive), reference], deadline)
+        self._check(outcome, "could not export the image", f"check that it can write to {archive.parent.parent}")
+
+    @asynccontextmanager
+    async def temporary_tag(self, project: str) -> AsyncIterator[str]:
+        """A tag for one build. Its image then replaces the project's former one, because an engine
+        deletes the cached steps of an image with its last tag."""
+        tag = f"{CACHE_REPOSITORY}:building-{uuid.uuid4().hex}"
+        try:
+            yield tag
+        finally:
+            with suppress(Unavailable):  # that must not hide the result of the build
+                await self._rename(tag, f"{CACHE_REPOSITORY}:{re.sub(r'[^A-Za-z0-9_.-]', '_', project)[:128]}")
+
+    async def _rename(self, tag: str, lasting: str) -> None:
+        former = await self.image(lasting)
+        if not (await self._run("tag", tag, lasting)).succeeded:  # nothing was built
+            return
+        await self._run("rmi", tag)
+        if former is not None and (now := await self.image(former.id)) is not None and not now.has_tags:
+            await self._run("rmi", former.id)  # the engine refuses this for an image in use
+
+    async def _run(self, *arguments: str) -> Outcome:
+        return await run_command([self.name, *arguments], Deadline(None, QUERY_S))
+
+    def _check(self, outcome: Outcome, what: str, advice: str) -> None:
+        if outcome.succeeded:
+            return
+        known = [text for sign, text in _ADVICE.items() if re.search(sign, outcome.indented)]
+        if known:
+            advice = known[0].format(engine=self.name)
+        raise InvalidArgument(f"{self.name} {what}:\n\n{outcome.indented}\n\n{advice}")
+
+
+async def find_engine() -> Engine:
+    """Podman if it works, and else Docker. Raises Unavailable, InvalidArgument."""
+    chosen = os.environ.get(ENGINE_VARIABLE, "")
+    if chosen and chosen not in _PLATFORM_QUERIES:
+        raise InvalidArgument(f"{ENGINE_VARIABLE} is {chosen[:80]!r}: set it to {PODMAN} or {DOCKER}")
+    faults = []
+    for name in [chosen] if chosen else _PLATFORM_QUERIES:
+        try:
+            return await _probe(name)
+        except Unavailable as error:
+            faults.append(str(error))
+    raise Unavailable(
+        f"this machine needs Podman or Docker to build or pull an image, but {', and '.join(faults)}: install or start "
+        "one (`sudo apt install podman`; on macOS and Windows, Podman Desktop or Docker Desktop), or deploy an image "
+        "that was saved elsewhere as image:./FILE.tar"
+    )
+
+
+async def _probe(name: str) -> Engine:
+    if shutil.which(name) is None:
+        raise Unavailable(f"{name} is not installed")
+    try:
+        outcome = await _query(name, *_PLATFORM_QUERIES[name])
+    except Unavailable:
+        raise Unavailable(f"{name} does not answer within {QUERY_S:g} s") from None
+    if not (platform := _answer(outcome)):
+        said = " ".join(line.removeprefix(_ANSWER) for line in outcome.lines)
+        raise Unavailable(f"{name} has no running engine ({one_line(said, characters_max=300)})")
+    if not platform.startswith("linux/"):
+        raise Unavailable(f"{name} is set to containers for {platform}, not for Linux")
+    return Engine(name, platform)
+
+
+async def _query(name: str, arguments: Sequence[str], template: str) -> Outcome:
+    return await run_command([name, *arguments, "--format", _ANSWER + template], Deadline(None, QUERY_S))
+
+
+def _answer(outcome: Outcome) -> str:
+    answers = [line.removeprefix(_ANSWER) for line in outcome.lines if line.startswith(_ANSWER)]
+    return answers[0] if answers and outcome.succeeded else ""

@@ -1,0 +1,115 @@
+"""Builds, pulls or reads the image of a plan."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.tasks import in_thread
+from idunno.base.text import one_line
+from idunno.client.connection.base import Deadline
+from idunno.client.containers.builds import Build
+from idunno.client.containers.engine import SILENCE_S, Engine, find_engine
+from idunno.client.containers.plans import ContainerPlan
+from idunno.client.containers.progress import Progress
+from idunno.models.images.archive import SavedImage, read_archive
+
+
+class MadeImage(NamedTuple):
+    """An image that is ready for its upload."""
+
+    image: SavedImage
+    fingerprint: str  # as in Container
+
+
+@dataclass(frozen=True, slots=True)
+class ImageMaker:
+    """Makes one image. Its methods raise InvalidArgument, Unavailable, OSError."""
+
+    architecture: str  # that of most workers
+    scratch: Path  # a private folder, which lasts until the layers are stored
+    progress: Progress
+    deadline: Callable[[float], Deadline]  # it takes the default
+    check_architecture: Callable[[str], Awaitable[None]]  # it raises if no worker runs such an image
+
+    async def make(self, plan: ContainerPlan) -> MadeImage:
+        if plan.archive is not None:
+            with self.progress.phase(f"checking {plan.archive}"):
+                image = await in_thread(read_archive, plan.archive, self.architecture)
+            made = MadeImage(image, archive_fingerprint(plan, image))
+        elif plan.build is not None:
+            made = await self._built(await find_engine(), plan.build, plan.options.model)
+        else:
+            made = await self._pulled(await find_engine(), plan.reference)
+        await self.check_architecture(linux_architecture(f"{made.image.os}/{made.image.architecture}"))
+        return made
+
+    @property
+    def _platform(self) -> str:
+        return f"linux/{self.architecture}"
+
+    async def _built(self, engine: Engine, build: Build, model: str) -> MadeImage:
+        what = f"building the image with {engine.name}"
+        if engine.platform != self._platform:
+            what += f", for the workers' {self._platform}, which it emulates slowly"
+        async with engine.temporary_tag(f"{model}.{build.context.root.resolve().name}") as tag:
+            with (
+                self.progress.phase(what, build.masked) as on_line,
+                tempfile.TemporaryDirectory(dir=self.scratch) as inputs,
+            ):
+                fingerprint = await in_thread(build.digest)
+                arguments = await in_thread(build.prepare, Path(inputs))
+                try:
+                    await engine.build(["--tag", tag, *arguments], self._platform, self.deadline(SILENCE_S), on_line)
+                except IdunnoError as error:
+                    _explain(error, build, inputs)
+                    raise
+            return MadeImage(await self._saved(engine, tag), fingerprint)
+
+    async def _pulled(self, engine: Engine, reference: str) -> MadeImage:
+        """As under `podman run`, an image on this machine wins. A pull would take away its tag."""
+        if (local := await engine.image(reference)) is not None:
+            text = f"using {engine.name}'s local image {reference} ({local.id[:12]})"
+            if "@" not in reference and not reference.startswith("localhost/"):
+                text += f"; if its tag has moved in a registry, run `{engine.name} pull {reference}` first"
+            self.progress.inform(text)
+        else:
+            with self.progress.phase(f"pulling {reference} with {engine.name}") as on_line:
+                await engine.pull(reference, self._platform, self.deadline(SILENCE_S), on_line)
+            if (local := await engine.image(reference)) is None:
+                raise InvalidArgument(f"{engine.name} has no image {reference} after the pull: give its whole name")
+        await self.check_architecture(linux_architecture(local.platform))
+        return MadeImage(await self._saved(engine, local.id), local.id)
+
+    async def _saved(self, engine: Engine, reference: str) -> SavedImage:
+        archive = self.scratch / "image.tar"
+        with self.progress.phase("exporting the image"):
+            await engine.save(reference, archive, self.deadline(SILENCE_S))
+            return await in_thread(read_archive, archive, self.architecture)
+
+
+def archive_fingerprint(plan: ContainerPlan, image: SavedImage) -> str:
+    """An exported version is still made of the same sources."""
+    old = plan.exported.container if plan.exported else None
+    return old.fingerprint if old is not None and old.image == image.id else image.id
+
+
+def linux_architecture(platform: str) -> str:
+    """Raises InvalidArgument for another system."""
+    system, _, architecture = platform.partition("/")
+    if system != "linux" or not architecture:
+        shown = one_line(platform, characters_max=40)
+        raise InvalidArgument(f"the image is for {shown}, but workers run Linux: use an image for Linux")
+    return architecture
+
+
+def _explain(error: IdunnoError, build: Build, inputs: str) -> None:
+    """Name the user's paths in the error, and add what the build lacked."""
+    text = build.masked(str(error)).replace(str(Path(inputs, "context")), str(build.context.root))
+    if build.written is not None:
+        text += "; `--dry-run` prints the Dockerfile, `--apt` adds a system package, and `--python` chooses the Python"
+    error.args = ("\n".join([text, *(f"warning: {line}" for line in (*build.project.warnings, *build.warnings))]),)

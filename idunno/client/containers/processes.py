@@ -1,0 +1,109 @@
+"""Runs a command of a container engine, and passes on what it prints."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from idunno.base.errors import Unavailable
+from idunno.base.text import escaped
+from idunno.client.connection.base import Deadline
+
+LINES_KEPT: Final = 25
+"""Enough for pip's or a compiler's error above the engine's own summary."""
+LINE_BYTES_MAX: Final = 2000
+STOP_S: Final = 10.0
+"""How long an interrupted engine has to clean up."""
+_COLOUR: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+_URL_USER: Final = re.compile(r"(?<=://)[^\s/]+(?=@)")
+
+
+class Outcome(NamedTuple):
+    """How a command has ended."""
+
+    succeeded: bool
+    lines: list[str]  # the last ones, of both streams
+
+    @property
+    def indented(self) -> str:
+        return "\n".join(f"  {line}" for line in self.lines)
+
+
+async def run_command(
+    words: Sequence[str],
+    deadline: Deadline,
+    on_line: Callable[[str], None] | None = None,
+    variables: Mapping[str, str] | None = None,
+) -> Outcome:
+    """Each line renews a default deadline. The command ends with this call, also if that is
+    cancelled. Raises Unavailable at the deadline, and OSError."""
+    process = await asyncio.create_subprocess_exec(
+        *words,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        env={**os.environ, **(variables or {})},
+        start_new_session=True,  # so that one signal reaches its helpers too
+    )
+    assert process.stdout is not None
+    lines = deque[str](maxlen=LINES_KEPT)
+    try:
+        async for line in _lines(process.stdout, deadline):
+            lines.append(line)
+            if on_line is not None:
+                on_line(line)
+        status = await asyncio.wait_for(process.wait(), STOP_S)
+    except TimeoutError:
+        last = f", at `{lines[-1]}`" if lines else ""
+        raise Unavailable(
+            f"`{' '.join(words[:2])}` was stopped after waiting {deadline.total_s:g} s{last}: give a longer timeout"
+        ) from None
+    finally:
+        await _stop(process)
+    return Outcome(status == 0, list(lines))
+
+
+async def _lines(stream: asyncio.StreamReader, deadline: Deadline) -> AsyncIterator[str]:
+    """The lines that are not empty. Raises TimeoutError."""
+    rest = b""
+    while True:
+        async with asyncio.timeout(deadline.remaining_s):
+            piece = await stream.read(64 * 1024)
+        deadline.renew_default()
+        *whole, rest = re.split(rb"[\r\n]", rest[:LINE_BYTES_MAX] + (piece or b"\n"))
+        for line in filter(None, map(_printable, whole)):
+            yield line
+        if not piece:
+            return
+
+
+def _printable(line: bytes) -> str:
+    text = _COLOUR.sub("", line[:LINE_BYTES_MAX].decode(errors="replace"))
+    return escaped(_URL_USER.sub("***", text).rstrip())
+
+
+async def _stop(process: asyncio.subprocess.Process) -> None:
+    if process.returncode is not None:
+        return
+    _signal(process, force=False)
+    try:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(process.communicate(), STOP_S)
+    finally:
+        _signal(process, force=True)
+
+
+def _signal(process: asyncio.subprocess.Process, *, force: bool) -> None:
+    with suppress(ProcessLookupError, PermissionError):  # it has ended
+        if sys.platform == "win32":
+            process.kill()
+        else:
+            os.killpg(process.pid, signal.SIGKILL if force else signal.SIGTERM)

@@ -1,0 +1,190 @@
+"""Chooses the files of a build context: those of the owner's own build, without credentials."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.tasks import stop_if_cancelled
+from idunno.base.text import some_of
+from idunno.client.containers.context import BuildContext
+from idunno.client.containers.dockerignore import DockerIgnore
+from idunno.models.kinds.folders import LFS_POINTER
+from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
+from idunno.models.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined
+from idunno.models.projects.sending import CREDENTIALS, has_password, is_credential_file
+from idunno.models.starts.credentials import is_credential
+from idunno.models.starts.recipes import of_dockerfile
+from idunno.models.starts.shell import lines_of
+
+ENV_FILE: Final = re.compile(r"(.*/)?(\.(flask)?env([._-][^/]*)?|[^/]*\.env)")
+IGNORE_FILES: Final = (".containerignore", ".dockerignore")
+_HIDDEN_CREDENTIALS: Final = re.compile(
+    r"(?i)\.(env([._-].*|rc|s)?|ssh|aws|azure|gcloud|gcp|oci|kube|gnupg|kaggle|huggingface|terraform.*|netrc|pypirc"
+    r"|boto|s3cfg|my\.cnf|databrickscfg|dockercfg|renviron|modal\.toml"
+    r"|.*(secret|token(?!izer)|credential|creds|pass(wd|word|\b)|auth|keys?\b|history).*)"
+)
+_CREDENTIAL_PATHS: Final = re.compile(
+    r"(.*/)?(\.docker/config\.json|\.config/(gcloud|gh|rclone)|\.dvc/config\.local|huggingface/(stored_)?tokens?)"
+)
+_TEMPLATE: Final = re.compile(r"\.env.*[._-](example|sample|template|dist)")
+_TOOL_SETTINGS: Final = (".flaskenv", ".npmrc", ".yarnrc", ".yarnrc.yml", ".condarc", ".gitconfig")
+"""A build needs these, and only some hold credentials."""
+_OF_THIS_MACHINE: Final = re.compile(
+    r"\.(git|hg|svn|dvc|idea|vscode|tox|nox|direnv|idunno|DS_Store|ipynb_checkpoints|(mypy|pytest|ruff)_cache)"
+    r"|__pycache__|__MACOSX"
+)
+"""These change while the project does not, and some hold the tokens of remotes."""
+_CODE_OR_PACKAGES: Final = re.compile(r"(\.py|pyproject\.toml|package\.json|(requirements|constraints).*\.txt)$")
+_SOURCE_SUFFIXES: Final = (".py", ".r", ".js", ".mjs", ".ts", ".go", ".rs", ".rb", ".jl", ".java", ".php", ".sh")
+
+
+class Selection:
+    """The context in `directory` of a project. `dockerfile` and its `text` are empty if the
+    project has none. Raises InvalidArgument, OSError."""
+
+    def __init__(self, folder: Folder, directory: str, dockerfile: str, text: str) -> None:
+        self._folder, self._directory = folder, directory
+        self.context = BuildContext(folder.root / directory)
+        self._own_ignore = IgnoreFile(self.context.root)
+        self._instructions = "\n".join(lines_of(text))
+        self._copied = _copied_names(text)
+        candidates = [dockerfile + name for name in IGNORE_FILES if dockerfile]
+        candidates += [joined(directory, name) for name in IGNORE_FILES]
+        self._ignore_name = next((name for name in candidates if (folder.root / name).is_file()), "")
+        self._docker_ignore = DockerIgnore(folder.text(self._ignore_name) if self._ignore_name else "")
+        self._scanned = 0
+        self._scan("", "")
+        self._exposed = self._withhold_passwords()
+
+    def empty_copied_env_files(self) -> None:
+        """`COPY .env .` must not fail the build: its variables come from `--env-file`."""
+        for name, why in self.context.left_out.items():
+            is_env_file = why == "--env-file" or (why == CREDENTIALS and ENV_FILE.fullmatch(name))
+            has_folder = "/" not in name or posixpath.dirname(name) in self.context.entries
+            if is_env_file and has_folder and name in self._copied:
+                self.context.emptied.append(name)
+
+    def warnings(self) -> Iterator[str]:
+        """On what the image lacks, or should not have."""
+        context = self.context
+        withheld = [name for name, why in context.left_out.items() if why in (CREDENTIALS, "unreadable")]
+        for name in self._named([name for name in withheld if not ENV_FILE.fullmatch(name)]):
+            why = context.left_out[name]
+            how = f"`!{name}` in {IGNORE} puts it into the image" if why == CREDENTIALS else "check its permissions"
+            yield f"the project names {name}, which is left out ({why}): {how}"
+        if exposed := [name for name in self._exposed if name in context.entries]:
+            yield f"the build gets {some_of(exposed)}, which may hold credentials: use `--secret`"
+        if links := context.outward_links():
+            yield f"the image lacks the targets of the symbolic links {some_of(links)}: copy them into the project"
+        small = [name for name in context.files() if 100 < context.entries[name].st_size < 200]
+        if pointers := [name for name in small if (context.root / name).read_bytes().startswith(LFS_POINTER)]:
+            yield f"the build gets only Git LFS pointers for {some_of(pointers)}: run `git lfs pull`"
+
+    def _scan(self, directory: str, inherited: str) -> None:
+        """`inherited`: why the folder is left out, except for the files that IGNORE asks for."""
+        for base in sorted(os.listdir(self.context.root / directory)):
+            stop_if_cancelled()
+            self._scanned += 1
+            if self._scanned > SCANNED_MAX:
+                raise InvalidArgument(
+                    f"{self.context.root} has more than {SCANNED_MAX:,} files: name its data folders in .dockerignore"
+                )
+            name = joined(directory, base)
+            if name not in (*IGNORE_FILES, IGNORE):  # they are applied here, and not again by the engine
+                self._add(name, inherited)
+
+    def _add(self, name: str, inherited: str) -> None:
+        context = self.context
+        status = (context.root / name).lstat()
+        is_folder = stat.S_ISDIR(status.st_mode)
+        shown = f"{name}/" if is_folder else name
+        is_excluded = self._docker_ignore.excludes(name)
+        if is_excluded and not (is_folder and self._docker_ignore.may_include_below(name)):
+            context.left_out[shown] = self._ignore_name
+            return
+        if not _is_readable(context.root / name, status):
+            context.left_out[shown] = "unreadable"
+            return
+        why = IGNORE if self._is_ignored(shown) else inherited or self._why_not(name, status)
+        if why and not self._is_wanted(shown):
+            context.left_out[shown] = why
+            return
+        context.entries[name] = status
+        if is_folder:
+            self._scan(name, why)
+            if is_excluded and next(reversed(context.entries)) == name:  # no exception has matched
+                del context.entries[name]
+
+    def _is_ignored(self, name: str) -> bool:
+        return self._own_ignore.ignores(name) or self._folder.ignore.ignores(self._in_project(name))
+
+    def _is_wanted(self, name: str) -> bool:
+        return bool(self._own_ignore.sends(name) or self._folder.ignore.sends(self._in_project(name)))
+
+    def _in_project(self, name: str) -> str:
+        return posixpath.join(self._directory, name)
+
+    def _why_not(self, name: str, status: os.stat_result) -> str:
+        base, is_named = posixpath.basename(name), name in self._copied
+        if _OF_THIS_MACHINE.fullmatch(base):
+            return "" if any(f"{one}/".startswith(f"{name}/") for one in self._copied) else HIDDEN
+        # A Dockerfile may rely on node_modules, but a Python environment works only where it is.
+        if stat.S_ISDIR(status.st_mode) and base != "node_modules" and is_installed(self.context.root / name):
+            return "" if is_named else "installed packages"
+        return CREDENTIALS if self._is_credential(name, status) else ""
+
+    def _is_credential(self, name: str, status: os.stat_result) -> bool:
+        base = posixpath.basename(name)
+        if _TEMPLATE.fullmatch(base):
+            return False
+        if _HIDDEN_CREDENTIALS.fullmatch(base) or _CREDENTIAL_PATHS.fullmatch(name):
+            return True
+        if not stat.S_ISREG(status.st_mode):
+            return False
+        if base in _TOOL_SETTINGS:
+            lines = lines_of(self._folder.text(self._in_project(name)))
+            return any(is_credential(line.partition("=")[0], line.lstrip("@")) for line in lines)
+        return is_credential_file(self._folder, self._in_project(name))
+
+    def _withhold_passwords(self) -> list[str]:
+        """Leave out the files with a password in a URL, and return those that must stay."""
+        found = [name for name in self.context.files() if has_password(self._folder, self._in_project(name))]
+        found = [name for name in found if not self._is_wanted(name)]
+        named = set(self._named(found))
+        for name in found:
+            if name not in named and not _CODE_OR_PACKAGES.search(name):
+                self.context.withhold(name, CREDENTIALS)
+        return [name for name in found if name in self.context.entries]
+
+    def _named(self, names: list[str]) -> list[str]:
+        """Those that the Dockerfile or the code mentions."""
+        bases = {name: posixpath.basename(name.rstrip("/")) for name in names}
+        unseen = set(bases.values()) - _words(self._instructions)
+        for source in self.context.files():
+            if unseen and source.lower().endswith(_SOURCE_SUFFIXES):
+                unseen -= _words(self._folder.text(self._in_project(source)))
+        return [name for name, base in bases.items() if base not in unseen]
+
+
+def _words(text: str) -> set[str]:
+    return set(re.findall(r"[\w.-]+", text))
+
+
+def _copied_names(dockerfile: str) -> set[str]:
+    """The paths that a Dockerfile copies or mounts from its context."""
+    copied = [origin for origin, _ in of_dockerfile("", dockerfile).copies]
+    mounted = re.findall(r"--mount=\S*?\b(?:source|src)=([^,\s]+)", dockerfile)
+    return {joined(name.lstrip("/")) for name in (*copied, *mounted)}
+
+
+def _is_readable(path: Path, status: os.stat_result) -> bool:
+    if stat.S_ISDIR(status.st_mode):
+        return os.access(path, os.R_OK | os.X_OK)
+    return stat.S_ISLNK(status.st_mode) or (stat.S_ISREG(status.st_mode) and os.access(path, os.R_OK))

@@ -1,0 +1,73 @@
+"""Decides whether a deploy makes a container version."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+
+from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
+from idunno.client.connection.base import Base
+from idunno.client.containers.places import implies_container
+from idunno.client.deploy.request import DeployRequest
+from idunno.client.sources.provenance import Resolved
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
+
+
+async def remembers_container(client: Base, model: str) -> bool:
+    """Whether the newest version of the name has one."""
+    with suppress(NotFound):  # the model is new
+        stored = await client._call(STORED_MODEL, ByVersion(model))
+        if stored.versions and stored.versions[-1] != stored.settings.version:
+            with suppress(NotFound):  # it has just been dropped
+                stored = await client._call(STORED_MODEL, ByVersion(model, stored.versions[-1]))
+        return bool(stored.needs.container)
+    return False
+
+
+async def choose_container(client: Base, request: DeployRequest) -> bool:
+    """Raises InvalidArgument, and PermissionDenied in a process of a node."""
+    is_remembered = request.project.container is None and await remembers_container(client, request.model)
+    is_unattended = isinstance(request.path, Resolved) and request.path.is_unattended
+    if client._may_build and not is_unattended:
+        return is_container(request, is_remembered=is_remembered)
+    if is_remembered or request.project.container or implies_container(path_of(request)):
+        raise PermissionDenied(
+            f"{request.model} would run in a container, but a node builds and pulls no images: run `idunno deploy` on "
+            "your own machine, where `--no-container` ends a name's use of containers"
+        )
+    return is_container(request, is_remembered=False)
+
+
+def is_container(request: DeployRequest, *, is_remembered: bool) -> bool:
+    """Raises InvalidArgument for options and sources that contradict each other."""
+    path, wanted = path_of(request), request.project.container
+    if implies_container(path):
+        if wanted is False:
+            raise InvalidArgument("an image or a Dockerfile always runs in a container: omit --no-container")
+        return True
+    if not (is_remembered if wanted is None else wanted):
+        if flags := request.project.container_flags():
+            raise InvalidArgument(f"{flags[0][0]} is for a container: add --container, or omit it")
+        return False
+    if not _is_local(path):
+        how = "omit --container" if wanted else f"add --no-container, since {request.model} remembers --container"
+        raise InvalidArgument(f"a container is built from a project on this machine: deploy its folder, or {how}")
+    return True
+
+
+def remembered_note(request: DeployRequest) -> str:
+    """For a container version: says why it is one, unless the request does."""
+    if request.project.container or implies_container(path_of(request)):
+        return ""
+    return f"{request.model} runs in a container, as its last version does; `--no-container` ends that"
+
+
+def path_of(request: DeployRequest) -> object:
+    return request.path.path if isinstance(request.path, Resolved) else request.path
+
+
+def _is_local(path: object) -> bool:
+    if isinstance(path, str):
+        return os.path.exists(path) or not re.match(r"[\w+-]{2,}:", path)
+    return isinstance(path, os.PathLike)

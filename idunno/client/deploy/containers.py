@@ -1,0 +1,109 @@
+"""The step of a deploy that turns a project or an image into a container version."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.tasks import in_thread
+from idunno.client.connection.base import Base
+from idunno.client.containers.builds import Build
+from idunno.client.containers.images import ImageMaker
+from idunno.client.containers.plans import ContainerPlan, plan_container
+from idunno.client.containers.progress import Progress
+from idunno.client.containers.versions import container_version, recorded_flags
+from idunno.client.deploy.container_choice import remembered_note
+from idunno.client.deploy.env_files import secrets_set_by
+from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.client.sources.provenance import Resolved, fingerprint_of_files
+from idunno.features.machines import client as machines
+from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.needs import GPU, StatedNeeds
+from idunno.models.hosted.web import WEB
+from idunno.models.kinds import FoundModel, size_text
+from idunno.models.kinds.files import made_file
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.run_files import RunFiles
+from idunno.models.projects.sending import CREDENTIALS, summary
+
+
+def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path] = ()) -> ContainerPlan:
+    """`expected`: the files of `--expect`. Raises InvalidArgument, OSError."""
+    options = replace(request.project, container=True, path=request.project.path or str(path))
+    if request.api or request.choices:
+        raise InvalidArgument(f"a container takes no {'--api' if request.api else request.choices}: omit that")
+    options.check(request.api, request.choices)
+    private = {_identity(file): "--expect" for file in expected}
+    if options.env_file is not None:
+        private[_identity(options.env_file)] = "--env-file"
+    plan = plan_container(path, options, partial(_why_private, private, options.config))
+    if stated_needs(plan, request).device == GPU:
+        raise InvalidArgument("a container gets no GPU: deploy it with `--device cpu`")
+    return plan
+
+
+def stated_needs(plan: ContainerPlan, request: DeployRequest) -> StatedNeeds:
+    return request.needs.before(RunFiles.among(plan.files).toml.needs)
+
+
+async def find_container(
+    client: Base,
+    resolved: Resolved,
+    request: DeployRequest,
+    expected: Iterable[Path],
+    listener: Listener,
+    copies: AsyncExitStack,
+) -> tuple[FoundModel, str]:
+    """The version, whose archive lasts as long as `copies`, and its fingerprint."""
+    if note := remembered_note(request):
+        listener.inform(note)
+    plan = await in_thread(container_plan, resolved.path, request, expected)
+    needs = stated_needs(plan, request)
+    if not resolved.inherits_needs:
+        needs = needs.before(machines.NOTHING)
+    architecture = await machines.container_architecture(client, request.model, needs)
+
+    async def check_architecture(other: str) -> None:
+        if other != architecture:  # some workers may have it
+            await machines.check(client, request.model, StatedNeeds.of(needs.require, needs.device, other))
+
+    for text in _build_notes(plan.build) if plan.build else ():
+        listener.inform(text)
+    scratch = Path(copies.enter_context(tempfile.TemporaryDirectory(prefix="idunno-")))
+    progress = Progress(listener.inform, listener.building)
+    made = await ImageMaker(architecture, scratch, progress, client._deadline, check_architecture).make(plan)
+    found = await in_thread(container_version, plan, made.image, made.fingerprint)
+    return found, await in_thread(version_fingerprint, plan, made.fingerprint)
+
+
+def version_fingerprint(plan: ContainerPlan, of_image: str) -> str:
+    """It is known without a build. `of_image`: as in Container. Raises OSError."""
+    choices = of_image, plan.options.route, sorted(plan.options.env.items()), recorded_flags(plan)
+    return fingerprint_of_files(FoundModel(WEB, [*plan.files, made_file(ENTRY, ascii(choices).encode())]))
+
+
+def _build_notes(build: Build) -> Iterator[str]:
+    yield from build.notes()
+    sizes = build.context.sizes()
+    yield f"the build gets {len(sizes):,} {'file' if len(sizes) == 1 else 'files'} ({size_text(sum(sizes.values()))})"
+    if left_out := "; ".join(summary(build.context.left_out, sizes)):
+        yield f"left out: {left_out}; .dockerignore and {IGNORE} change that"
+
+
+def _why_private(private: dict[tuple[int, int], str], config: ModelConfig, name: str, path: Path) -> str:
+    if why := private.get(_identity(path)):
+        return why
+    return CREDENTIALS if secrets_set_by(name, path, config) else ""
+
+
+def _identity(path: Path) -> tuple[int, int]:
+    """What all links to a file share."""
+    status = os.stat(path)
+    return status.st_dev, status.st_ino
