@@ -6,7 +6,7 @@ import os
 import struct
 from typing import Final, NamedTuple
 
-_FIGURES: Final = struct.Struct("dqqq")
+_SUMS: Final = struct.Struct("dqqq")
 _CHANGE: Final = struct.Struct("q200s")
 CHANGES_MAX: Final = 16
 
@@ -34,18 +34,18 @@ class UsageFile:
         self.descriptor = os.memfd_create("container usage") if descriptor is None else descriptor
 
     def write(self, usage: Usage) -> None:
-        os.pwrite(self.descriptor, _FIGURES.pack(*usage), 0)
+        os.pwrite(self.descriptor, _SUMS.pack(*usage), 0)
 
     def read(self) -> Usage:
-        return Usage(*_FIGURES.unpack(self._read(_FIGURES.size, 0)))
+        return Usage(*_SUMS.unpack(self._read(_SUMS.size, 0)))
 
     def write_changes(self, changes: list[Change]) -> None:
         content = b"".join(_CHANGE.pack(time_ns, os.fsencode(path)) for time_ns, path in changes)
-        os.pwrite(self.descriptor, content.ljust(CHANGES_MAX * _CHANGE.size, b"\0"), _FIGURES.size)
+        os.pwrite(self.descriptor, content.ljust(CHANGES_MAX * _CHANGE.size, b"\0"), _SUMS.size)
 
     def read_changes(self) -> list[Change]:
         """The latest ones, without logs and caches."""
-        rows = _CHANGE.iter_unpack(self._read(CHANGES_MAX * _CHANGE.size, _FIGURES.size))
+        rows = _CHANGE.iter_unpack(self._read(CHANGES_MAX * _CHANGE.size, _SUMS.size))
         return [Change(time_ns, path.rstrip(b"\0").decode(errors="replace")) for time_ns, path in rows if time_ns]
 
     def close(self) -> None:

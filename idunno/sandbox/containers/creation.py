@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import resource
+import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
+from idunno.sandbox.child.container import KILLED
 from idunno.sandbox.containers import network
 from idunno.sandbox.containers.configuration import Storage
 from idunno.sandbox.containers.enclosure import HOME, IMAGES, Enclosure, Mount
@@ -17,9 +20,14 @@ TASKS_MAX: Final = 4_096
 """The kernel's limit on processes and threads. The node acts earlier, with a better message."""
 LINE_BYTES_MAX: Final = 60_000
 """Podman refuses longer lines in a file of variables."""
+POLL_S: Final = 0.02
+_MONITOR_PID: Final = f"{HOME}/conmon.pid"
 _ROOT: Final = f"{HOME}/storage"
 _OPTIONS: Final = (
     f"--name={NAME}",
+    "--detach",
+    "--log-driver=passthrough",
+    f"--conmon-pidfile={_MONITOR_PID}",
     "--pull=never",
     "--network=ns:/proc/1/ns/net",  # the enclosure's
     f"--hostname={network.HOST_NAME}",
@@ -55,6 +63,17 @@ def run_options(
     if command:
         options.append(f"--entrypoint={json.dumps(list(command))}")
     return options
+
+
+def exit_status(enclosure: Enclosure) -> int:
+    """Wait for the container's end. `podman wait` would hold 40 MB meanwhile, and release 4.3
+    returns 20 s late. Raises OSError."""
+    with suppress(FileNotFoundError):  # Podman has cleaned up already
+        monitor = enclosure.path(f"/proc/{int(enclosure.path(_MONITOR_PID).read_text())}")
+        while monitor.exists():
+            time.sleep(POLL_S)
+    state = json.loads(enclosure.podman("container", "inspect", "--format={{json .State}}", NAME))
+    return KILLED if state["Running"] or state["ExitCode"] < 0 else int(state["ExitCode"])
 
 
 def _variable_options(enclosure: Enclosure, variables: Mapping[str, str]) -> list[str]:

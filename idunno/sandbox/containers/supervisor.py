@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from idunno.sandbox.child.container import KILLED, ContainerPlan, Start, Started, helper_command, send
+from idunno.sandbox.child.container import ContainerPlan, Start, Started, helper_command, send
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.containers import configuration, creation
 from idunno.sandbox.containers.enclosure import Enclosure
@@ -58,9 +58,8 @@ class Supervisor:
         _begin(meter.watch_processes)
         _begin(meter.watch_files)
         send(self._link, Started(relayed=relayed))
-        output.join()  # first, because a waiting Podman takes 40 MB
-        status = int(self._enclosure.podman("wait", creation.NAME))
-        send(self._link, KILLED if status < 0 else status)
+        output.join()
+        send(self._link, creation.exit_status(self._enclosure))
 
     def _open_network(self, own_ports: Sequence[int]) -> list[int]:
         """Returns the ports at which the container's localhost leads to the machine's."""
@@ -79,7 +78,6 @@ class Supervisor:
         """Returns the thread that passes on the container's output."""
         enclosure = self._enclosure
         options = creation.run_options(enclosure, start.variables, start.command, has_ports=bool(self._plan.ports))
-        options += ["--detach", "--log-driver=passthrough"]
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
         podman = enclosure.begin_podman("run", *options, "--", self._plan.image, output=writable)
