@@ -1,0 +1,251 @@
+"""What a container can reach and use, among servers and files that the test sets up."""
+
+import asyncio
+import json
+import os
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from idunno.ipc import refusals
+from idunno.sandbox.containers.podman import FOLDER, GIVEN, Podman, remove_all
+from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.sandboxes import Sandboxes
+from tests.cluster.harness import until
+from tests.integration.sandbox import servers
+
+pytestmark = pytest.mark.core
+
+MB = 10**6
+READY = "echo ready; sleep 1000"
+
+
+class Node:
+    def __init__(self, folder, image):
+        self.folder, self.image = Path(folder), image
+
+    @asynccontextmanager
+    async def running(self, script, variables=None, ports=(), own_ports=(), **limits):
+        sandboxes = Sandboxes(str(self.folder), Limits(**limits))
+        box = await sandboxes.start("tests.containers.bare_runner", image=self.image, ports=ports and (*ports, 53))
+        try:
+            box.pipes.stdin.write(json.dumps([script, variables or {}, own_ports]).encode() + b"\n")
+            async with asyncio.timeout(60):
+                yield box
+        finally:
+            await box.close()
+
+    async def output(self, script, **options):
+        async with self.running(script, **options) as box:
+            return (await box.pipes.stderr.read()).decode()
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, engine, python311):
+    folder, given = tmp_path_factory.mktemp("node"), tmp_path_factory.mktemp("given")
+    archive = engine.save(python311, given / "image.tar")
+    given.chmod(0o755)
+    archive.chmod(0o644)
+    image = asyncio.run(
+        Podman(folder).run(["pull", "-q", f"docker-archive:{GIVEN}/image.tar"], str(given), timeout_s=300)
+    )
+    archive.unlink()
+    yield Node(folder, image.strip())
+    remove_all(folder)
+    assert not (folder / FOLDER).exists()
+
+
+def python(code):
+    return f"python -uc {shlex.quote(f'import ctypes, json, os, socket, threading, time{os.linesep}{code}')}"
+
+
+def attempts(*statements):
+    """A script that prints the number of each statement that succeeds."""
+    loop = f"for at, one in enumerate({statements}):\n try: exec(one); print('done', at)\n except OSError: pass"
+    return python(loop)
+
+
+def done_in(output):
+    return [int(line.split()[1]) for line in output.splitlines() if line.startswith("done")]
+
+
+def tree_of(pid):
+    """The command line of each descendant."""
+    rows = [row.split(None, 2) for row in subprocess.getoutput("ps -eww -o pid=,ppid=,args=").splitlines()]
+    tree, parents = {}, [pid]
+    for parent in parents:
+        children = {int(child): command for child, of, command in rows if int(of) == parent}
+        tree |= children
+        parents += children
+    return tree
+
+
+def runs(pid):
+    with suppress(OSError):
+        return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
+    return False
+
+
+async def test_the_trial_passes_and_leaves_nothing(tmp_path):
+    assert await Podman(tmp_path).trial() == ""
+    assert not os.listdir(tmp_path / FOLDER)
+
+
+async def test_it_reaches_no_file_port_or_other_container(node):
+    (node.folder / "key").write_text("key")
+    other = python("open('/mine', 'w'); s = socket.create_server(('', 8000)); print('ready'); time.sleep(1000)")
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket(socket.AF_UNIX) as abstract:
+        port = server.getsockname()[1]
+        abstract.bind(name := f"\0test-{port}")
+        abstract.listen()
+        script = attempts(
+            "open('/dev/stdout', 'w'); socket.create_server((socket.gethostname(), 80))",
+            f"open('{node.folder}/key')",
+            "open('/mine')",
+            "socket.create_connection(('container', 8000))",
+            f"socket.create_connection(('localhost', {port}))",
+            f"socket.create_connection(('host.docker.internal', {port}))",
+            f"socket.socket(socket.AF_UNIX).connect({name!r})",
+            "socket.gethostbyname('db.test')",
+            "socket.socket(socket.AF_VSOCK)",
+            "if os.system('unshare --user true'): raise OSError",
+        )
+        async with node.running(other) as first, node.running(script) as box:
+            await first.pipes.stderr.readuntil(b"ready")
+            assert done_in((await box.pipes.stderr.read()).decode()) == [0]
+            assert any(f"--network {port}" in line for line in refusals.read(box.own))
+            assert len(refusals.read(box.own)) == 2  # and the look-up
+            apps = [pid for pid, command in tree_of(first.transport.get_pid()).items() if "/mine" in command]
+            assert apps
+            assert all(os.stat(f"/proc/{pid}").st_uid not in (0, os.getuid()) for pid in apps)
+
+
+async def test_only_granted_ports_lead_out_also_one_that_it_serves_itself(node):
+    async def count(reader, writer):
+        writer.write(b"%d" % len(await reader.read()))
+        writer.close()
+
+    started = [await asyncio.start_server(count, "127.0.0.1", 0) for _ in range(3)]
+    granted, own, other = (server.sockets[0].getsockname()[1] for server in started)
+    talk = (
+        "s = socket.create_connection({}); s.sendall(bytes(5_000_000)); s.shutdown(1); assert s.recv(9) == b'5000000'"
+    )
+    script = attempts(
+        f"server = socket.create_server(('', {own}))",
+        talk.format(("localhost", granted)),
+        talk.format(("host.containers.internal", own)),
+        talk.format(("localhost", other)),
+        talk.format(("host.containers.internal", other)),
+    )
+    assert done_in(await node.output(script, ports=(granted, own), own_ports=[own])) == [0, 1, 2]
+    for server in started:
+        server.close()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root keeps its subordinate ids in a network of its own")
+@pytest.mark.parametrize("resolver", ["only UDP", "only TCP"])
+def test_names_resolve_with_a_granted_port(node, tmp_path, resolver):
+    command = [
+        "unshare",
+        "--net",
+        "--mount",
+        sys.executable,
+        "-m",
+        __name__,
+        node.folder,
+        node.image,
+        tmp_path,
+        resolver,
+    ]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert done_in(done.stdout) == [0, 1], done.stdout + done.stderr
+
+
+def _in_own_network(folder, image, scratch, resolver):
+    sys.path.append(os.getcwd())
+    servers.start(Path(scratch), resolver)
+    subprocess.run(["ip", "address", "add", "192.0.2.1/32", "dev", "lo"], check=True)
+    script = attempts(
+        f"socket.gethostbyname({servers.HOST!r})", "socket.create_connection(('192.0.2.1', 5432)).recv(1)"
+    )
+
+    async def run():
+        async with await asyncio.start_server(lambda _, writer: writer.close(), "192.0.2.1", 5432):
+            return await Node(folder, image).output(script, ports=(5432,))
+
+    sys.stdout.write(asyncio.run(run()))
+
+
+async def test_variables_arrive_unchanged_and_reach_no_file_or_command_line(node):
+    secret = os.urandom(8).hex()
+    variables = {
+        "A": f" '{secret}' # é=$B ",
+        "PEM": f"-\r\n{secret}\n",
+        "LONG": secret * 5000,
+        "EMPTY": "",
+        "HOME": "/x",
+    }
+    script = python(f"print(json.dumps({{name: os.environ[name] for name in {list(variables)}}})); time.sleep(1000)")
+    async with node.running(script, variables) as box:
+        line = await box.pipes.stderr.readexactly(len(json.dumps(variables)))
+        assert json.loads(line) == variables
+        assert secret not in str(tree_of(box.transport.get_pid()))
+        search = await asyncio.create_subprocess_exec("grep", "-rqsF", secret, node.folder)
+        assert await search.wait() != 0
+
+
+@pytest.mark.parametrize(("script", "status"), [("exit 3", 3), ("exec >&- 2>&-; sleep 0.3; exit 4", 4)])
+async def test_the_runner_gets_its_exit_status(node, script, status):
+    async with node.running(script) as box:
+        await box.exited()
+        assert box.transport.get_returncode() == status
+
+
+@pytest.mark.parametrize("victim", ["runner", "containers.supervisor", "containers.relay", "sh -c setsid"])
+async def test_nothing_outlives_a_killed_part(node, victim):
+    async with node.running(f"setsid sleep 1000 & {READY}", ports=(5432,)) as box:
+        await box.pipes.stderr.readuntil(b"ready")
+        tree = {box.transport.get_pid(): "runner"} | tree_of(box.transport.get_pid())
+        os.kill(next(pid for pid, command in tree.items() if victim in command), signal.SIGKILL)
+        await asyncio.to_thread(until, lambda: not any(map(runs, tree)), "the end of all its processes")
+    assert os.listdir(node.folder / FOLDER) == ["images"]
+
+
+@pytest.mark.parametrize(
+    ("code", "limit"),
+    [
+        ("os.fork(); os.fork(); x = b'x' * 60_000_000", "model_memory"),
+        ("for _ in range(25): os.write(os.memfd_create('x'), bytes(10**7))", "model_memory"),
+        ("open('/x', 'wb').write(bytes(40_000_000))", "sandbox_disk"),
+        ("f = open('/x', 'wb'); os.unlink('/x'); f.write(bytes(40_000_000))", "sandbox_disk"),
+        ("for _ in range(2100): threading.Thread(target=time.sleep, args=[1000]).start()", "threads"),
+    ],
+)
+async def test_limits_cover_all_its_processes(node, code, limit):
+    async with node.running(python(f"{code}\ntime.sleep(1000)"), memory_bytes=200 * MB, disk_bytes=30 * MB) as box:
+        await box.exited()
+        assert limit in box.kill_reason
+
+
+async def test_shared_memory_counts_once_and_cpu_time_of_ended_children_counts(node):
+    spin = python("while time.process_time() < 0.3: pass")
+    forks = python(
+        "x = b'x' * 100_000_000; os.fork(); os.fork(); os.system('date | tee /a.log /a.db'); time.sleep(1000)"
+    )
+    async with node.running(f"{spin}; {forks}", memory_bytes=200 * MB) as box:
+        file = box.container.usage
+        await asyncio.to_thread(until, lambda: file.read_changes() and file.read().memory_bytes > 100 * MB, "its use")
+        assert file.read().memory_bytes < 150 * MB
+        assert file.read().cpu_s >= 0.25
+        assert not box.kill_reason
+        assert [change.path for change in file.read_changes()] == ["/a.db"]
+
+
+if __name__ == "__main__":
+    _in_own_network(*sys.argv[1:])
