@@ -100,7 +100,7 @@ from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.spinning import Spinner
 from idunno.runner.watchdog import Watchdog
 from idunno.runner.web import main_thread
-from idunno.sandbox.child.launcher import PACKAGES
+from idunno.sandbox.child.launcher import HAS_CONTAINER, PACKAGES
 from idunno.sandbox.child.packages import keep_own_defaults
 
 if TYPE_CHECKING:
@@ -466,7 +466,7 @@ def main() -> None:
     faulthandler.register(STACK_SIGNAL, file=2, chain=True)
     pipe = AgentPipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    if PACKAGES not in os.environ:
+    if PACKAGES not in os.environ and HAS_CONTAINER not in os.environ:
         import onnxruntime  # a warm process has its runtime imported before there is a model
 
         import_object(kind("onnx").load)  # these imports are half of the time of a small load

@@ -16,6 +16,8 @@ import site
 import sys
 from typing import Any, Final, NamedTuple
 
+HAS_CONTAINER: Final = "IDUNNO_HAS_CONTAINER"
+"""This variable is set in a process that has one."""
 PACKAGES: Final = "IDUNNO_PACKAGES"
 """The variable with the folder of a process's environment, if it has one."""
 SANDBOXED: Final = (
@@ -79,6 +81,7 @@ def launch() -> None:
         from idunno.sandbox.child import container
 
         container.join(container.ContainerPlan(*plan.container))
+        os.environ[HAS_CONTAINER] = "1"
     for name in SANDBOXED:
         _compile(os.path.join(package, name))
     if plan.is_confined:

@@ -1,0 +1,58 @@
+"""In a container, each app of the matrix answers as under its own command, with no warning."""
+
+import json
+import socket
+from importlib.metadata import version
+
+import pandas as pd
+import pytest
+
+import idunno
+from tests.cluster.harness import is_listening, until
+from tests.cluster.web.matrix.apps import APPS
+from tests.cluster.web.matrix.test_matrix import ROWS, own_server, responses, write
+
+PACKAGES = ("flask", "gunicorn", "fastapi", "uvicorn", "bottle", "quart", "waitress", "django", "a2wsgi")
+
+
+@pytest.fixture(scope="module")
+def base(engine, web):
+    pins = " ".join(f"{name}=={version(name)}" for name in PACKAGES)
+    return engine.build("localhost/matrix", f"FROM {web}\nRUN pip install --no-cache-dir {pins}\n")
+
+
+@pytest.fixture(autouse=True)
+def resolves_localhost(monkeypatch):
+    """As browsers and curl do."""
+    resolve = socket.getaddrinfo
+
+    def getaddrinfo(host, *rest, **options):
+        return resolve("127.0.0.1" if str(host).endswith(".localhost") else host, *rest, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setenv("no_proxy", "127.0.0.1,.localhost")
+
+
+def statuses(found):
+    return found[0], [status for _, status, _ in found[1]]
+
+
+@pytest.mark.parametrize("name", APPS)
+def test_it_answers_as_under_its_own_command(cluster, gateway, base, tmp_path, name):
+    app, said, table = APPS[name], [], tmp_path / "rows.csv"
+    project, command = write(app, tmp_path / "sent"), json.dumps(["sh", "-c", app.command])
+    (project / "Dockerfile").write_text(f"FROM {base}\nWORKDIR /app\nCOPY . .\nCMD {command}\n")
+    with own_server(app, write(app, tmp_path / "own")) as port, idunno.connect(str(cluster.directory)) as client:
+        client.deploy(name, project, container=True, route="/predict", told=said.append)
+        until(lambda: is_listening(port), "the app's own server")
+        own = responses(f"http://127.0.0.1:{port}", app.paths)
+    at_its_host = responses(gateway.replace("127.0.0.1", f"{name}.localhost"), app.paths)
+    below_web = responses(f"{gateway}/web/{name}", app.paths)  # there, its links lack the prefix
+    pd.DataFrame({"x": range(ROWS)}).to_csv(table, index=False)
+    cluster.command("infer", name, str(table), "--output", str(tmp_path / "scores.csv"))
+    cluster.command("undeploy", name, "--yes")
+
+    assert at_its_host == own
+    assert statuses(below_web) == statuses(own)
+    assert pd.read_csv(tmp_path / "scores.csv")["y"].tolist() == own[0]
+    assert [line for line in said if line.startswith("warning:")] == []
