@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.ipc.spawn import ending
-from idunno.models.hosted.web import REQUESTS_MAX, SHUTDOWN_S, WebRequest
+from idunno.models.hosted.web import SHUTDOWN_S, WebRequest
 from idunno.models.kinds.run_files import RunFiles
 from idunno.runner.interface.container import AppContainer
 from idunno.runner.interface.web import Receive, Send
@@ -22,6 +22,8 @@ from idunno.runtimes.web.container.headers import is_for_debugger
 from idunno.runtimes.web.container.pool import Pool
 from idunno.runtimes.web.running import RunningApp
 
+REQUESTS_AT_ONCE: Final = 900
+"""A runner may have 1,024 open files, and jobs need some."""
 GATEWAY_TIMEOUT_S: Final = 30.0
 OVERDUE_SHARE: Final = 0.9
 """Of the gateway's timeout, which began before the request reached this process."""
@@ -40,9 +42,9 @@ class ContainerApp(RunningApp):
         self, container: AppContainer, address: Address, folder: Path, loop: asyncio.AbstractEventLoop
     ) -> None:
         files = RunFiles.in_folder(folder)
-        super().__init__(loop, folder, files.toml.threads or REQUESTS_MAX)
+        super().__init__(loop, folder, min(files.toml.threads or REQUESTS_AT_ONCE, REQUESTS_AT_ONCE))
         self._container = container
-        overdue_s = OVERDUE_SHARE * (files.toml.timeout_s or GATEWAY_TIMEOUT_S)
+        overdue_s = OVERDUE_SHARE * (GATEWAY_TIMEOUT_S + (files.toml.timeout_s or 0.0))
         self._server = Server(Pool(address, self._on_port_closed), address[1], files.launch.route, overdue_s)
         self._room = asyncio.Semaphore(self.threads)
         self._cpu = SmoothCpu(container.cpu_s(), time.monotonic())
