@@ -221,7 +221,7 @@ async def test_nothing_outlives_a_killed_part(node, victim):
     ("code", "limit"),
     [
         ("os.fork(); os.fork(); x = b'x' * 60_000_000", "model_memory"),
-        ("for _ in range(25): os.write(os.memfd_create('x'), bytes(10**7))", "model_memory"),
+        ("for _ in range(25): os.write(ctypes.CDLL(None).memfd_create(b'x', 0), bytes(10**7))", "model_memory"),
         ("open('/x', 'wb').write(bytes(40_000_000))", "sandbox_disk"),
         ("f = open('/x', 'wb'); os.unlink('/x'); f.write(bytes(40_000_000))", "sandbox_disk"),
         ("for _ in range(2100): threading.Thread(target=time.sleep, args=[1000]).start()", "threads"),
