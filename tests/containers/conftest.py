@@ -16,6 +16,14 @@ from tests.containers import engine as engines
 from tests.containers.engine import Engine, program
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item):
+    report = yield
+    if report.skipped and item.get_closest_marker("core"):
+        report.outcome, report.longrepr = "failed", f"a test of the core must not be skipped: {report.longrepr}"
+    return report
+
+
 @pytest.fixture(scope="session", autouse=True)
 def engine() -> Iterator[Engine]:
     """Every `podman` that a test or its commands start uses it."""

@@ -23,6 +23,21 @@
         owner: "{{ idunno_user }}"
         mode: "0700"
 
+# A host without a source of packages still gets its node. A running node notices Podman by itself.
+- name: Set up containers
+  when: idunno_settings.containers | default('') not in ['off', false]
+  block:
+    - name: Install Podman and subordinate ids
+      ansible.builtin.script:
+        cmd: install_podman.sh {{ idunno_user | quote }}
+        executable: /bin/sh
+      register: idunno_podman
+      changed_when: "'changed:' in idunno_podman.stdout"
+  rescue:
+    - name: Go on without containers
+      ansible.builtin.debug:
+        msg: 'This node will run no containers. Fix the error above, or set containers: "off" in idunno_settings.'
+
 - name: Look for the release
   ansible.builtin.stat:
     path: "{{ idunno_release }}/complete"
