@@ -96,6 +96,11 @@ class Host:
         run("ip", "netns", "delete", self._space)
         shutil.rmtree(self._folder)
 
+    @property
+    def pid(self):
+        """Of the parent of its systemd-nspawn."""
+        return self._process.pid
+
     def power_on(self):
         self._group.mkdir()
         binds = [f"--bind-ro={outside}:{inside}" for inside, outside in self._shared.items()]

@@ -25,5 +25,9 @@ class Findings(msgspec.Struct, frozen=True):
     has_releases: bool = False  # as in MembersResponse
 
 
+class CheckContainers(msgspec.Struct, frozen=True):
+    wait_s: float  # a client does not repeat the request before that
+
+
 CHECK: Final = Method("cluster.check", Empty, Findings, Role.ADMIN, provisional=True)
-CHECK_CONTAINERS: Final = Method("cluster.check-containers", Empty, Findings, Role.ADMIN, provisional=True)
+CHECK_CONTAINERS: Final = Method("cluster.check-containers", CheckContainers, Findings, Role.ADMIN, provisional=True)

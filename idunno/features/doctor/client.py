@@ -4,10 +4,11 @@ from __future__ import annotations
 from idunno.base.errors import IdunnoError, Incompatible
 from idunno.client import compat
 from idunno.client.connection.base import Base
-from idunno.features.doctor.api import CHECK, CHECK_CONTAINERS, Finding
+from idunno.features.doctor.api import CHECK, CHECK_CONTAINERS, CheckContainers, Finding
 from idunno.features.doctor.core.locations import of_locations
 from idunno.features.gpus.api import CHECK_GPUS, CheckGpus
 from idunno.features.locations.api import CHECK_LOCATIONS, CHECK_S
+from idunno.scheduler.api.containers import TRIALS_S
 from idunno.wire.calls import Empty
 
 
@@ -49,7 +50,7 @@ async def _check_gpus(client: Base) -> list[Finding]:
 
 async def _check_containers(client: Base) -> list[Finding]:
     try:
-        return (await client._call(CHECK_CONTAINERS, Empty(), client._deadline(CHECK_S))).findings
+        return (await client._call(CHECK_CONTAINERS, CheckContainers(TRIALS_S), client._deadline(CHECK_S))).findings
     except Incompatible:  # a release without containers
         return []
     except IdunnoError as error:

@@ -12,7 +12,7 @@ from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.runs.spec import RunSpec
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
-from idunno.scheduler.api.containers import CONTAINER_WORKERS
+from idunno.scheduler.api.containers import CONTAINER_WORKERS, AskWorkers
 
 NOTHING: Final = StatedNeeds((), CPU)
 
@@ -31,7 +31,7 @@ async def container_architecture(client: Base, model: str, needs: StatedNeeds) -
     await client._check_upgraded(CONTAINERS_SINCE, "a container")
     own = own_architecture()
     stated = StatedNeeds.of(needs.require, needs.device, own)
-    workers = (await client._call(CONTAINER_WORKERS, CheckNeeds(model, stated))).by_architecture
+    workers = (await client._call(CONTAINER_WORKERS, AskWorkers(model, stated))).by_architecture
     return max(workers, key=lambda architecture: (workers[architecture], architecture == own))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from idunno.base.text import some_of
-from idunno.coordinator.state_machine import hand_over, trust
+from idunno.coordinator.state_machine import fitting, hand_over, trust
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
@@ -85,7 +85,16 @@ def _why_it_ends(machine: MachineState, version: ModelRecord, user: str, *, outl
         return f"it has secrets or ports of {user}, which end for good"
     if version.owner == user and (version.custody or machine.configs.of(version.model).has_access):
         return "it has secrets or ports, and serves again once an admin transfers it"
+    if _loses_its_nodes(machine, version, user):
+        return "its image runs only as an admin's, and serves again once an admin transfers it"
     return ""
+
+
+def _loses_its_nodes(machine: MachineState, version: ModelRecord, user: str) -> bool:
+    remaining = {name for name in (deployer_of(version), version.owner) if trust.is_user(machine, name)}
+    if not version.by_admin or remaining != {user}:
+        return False
+    return not fitting.nodes_for(machine.roster, fitting.Planned(version.needs, version.files))
 
 
 def _models(versions: Iterator[ModelRecord]) -> str:

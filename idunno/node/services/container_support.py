@@ -27,9 +27,8 @@ TRY_CONTAINERS: Final = Method("node.try-containers", Empty, Empty, Role.NODE)
 EXAMINE_CONTAINERS: Final = Method("check.containers", Empty, Trial, Role.NODE)
 CHECK_S: Final = 30.0
 """How soon a node notices by itself that Podman was installed or repaired."""
-ASK_S: Final = 10.0
-"""How long a deploy waits for the nodes' trials, which take about a second."""
-READ_S: Final = 30.0
+LOG_S: Final = 30.0
+"""For a read or a write of the replicated log, also across an election."""
 
 
 class ContainerCheck:
@@ -63,7 +62,7 @@ class ContainerCheck:
         """Raises ModelFailed unless this node may and can run the version's image."""
         machine = self._node.machine
         if machine.registry.version(model, version) is None:  # an assignment may be ahead of the log
-            await self._node.cluster.read(READ_S)
+            await self._node.cluster.read(LOG_S)
         if (record := machine.registry.version(model, version)) is None:
             raise ModelFailed(f"version {version} of {model} is gone: deploy it again")
         await self._try()
@@ -72,7 +71,7 @@ class ContainerCheck:
 
     async def _try(self) -> None:
         await self._check_with_trial()
-        await is_set_within(self._introduction.is_current, ASK_S)
+        await is_set_within(self._introduction.is_current, LOG_S)
 
     async def _check_with_trial(self) -> None:
         self._is_wanted = True

@@ -9,14 +9,13 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, Incompatible
 from idunno.base.ids import check_label
 from idunno.coordinator.state_machine import fitting
-from idunno.features.doctor.api import CHECK_CONTAINERS, Finding, Findings
+from idunno.features.doctor.api import CHECK_CONTAINERS, CheckContainers, Finding, Findings
 from idunno.features.doctor.core.containers import of_containers
 from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
 from idunno.models.hosted.needs import Needs, StatedNeeds
-from idunno.node.services.container_support import ASK_S, EXAMINE_CONTAINERS, TRY_CONTAINERS
+from idunno.node.services.container_support import EXAMINE_CONTAINERS, TRY_CONTAINERS
 from idunno.node.system.context import NodeContext
-from idunno.scheduler.api.calls import CheckNeeds
-from idunno.scheduler.api.containers import CONTAINER_WORKERS, ContainerWorkers
+from idunno.scheduler.api.containers import CONTAINER_WORKERS, TRIALS_S, AskWorkers, ContainerWorkers
 from idunno.wire.calls import Call, Empty, Role, left_s
 
 
@@ -28,7 +27,7 @@ class ContainerSurvey:
         node.server.register(CONTAINER_WORKERS, self._on_workers)
         node.server.register(CHECK_CONTAINERS, self._on_check)
 
-    async def _on_workers(self, call: Call[CheckNeeds]) -> ContainerWorkers:
+    async def _on_workers(self, call: Call[AskWorkers]) -> ContainerWorkers:
         model, stated = check_label("model", call.request.model), call.request.needs
         machine = await self._node.cluster.read(left_s(call))
         machine.roster.require_version(CONTAINERS_SINCE, "a container")
@@ -36,7 +35,7 @@ class ContainerSurvey:
         needs_now = needs.resolved(fitting.inherited_needs(machine.registry.find(model)))
         # For a node that does not respond, its last report counts.
         present = machine.roster.present_nodes()
-        await self._node.call_all(present, TRY_CONTAINERS, Empty(), timeout_s=min(ASK_S, left_s(call) / 2))
+        await self._node.call_all(present, TRY_CONTAINERS, Empty(), timeout_s=min(TRIALS_S, left_s(call) / 2))
         await self._node.cluster.read(left_s(call))
         return self._workers(model, needs_now, by_admin=call.actor.may(Role.ADMIN))
 
@@ -56,9 +55,9 @@ class ContainerSurvey:
             raise Conflict(f"{model} is not deployed, because {fitting.why_none(roster, planned[0])}")
         return ContainerWorkers(counts)
 
-    async def _on_check(self, call: Call[Empty]) -> Findings:
+    async def _on_check(self, call: Call[CheckContainers]) -> Findings:
         names = {member.node: member.name for member in self._node.members() if member.state == "active"}
-        trials, errors = await self._node.call_all(names, EXAMINE_CONTAINERS, Empty(), timeout_s=ASK_S)
+        trials, errors = await self._node.call_all(names, EXAMINE_CONTAINERS, Empty(), timeout_s=TRIALS_S)
         unchecked = [
             Finding("containers", "warning", f"they were not checked: {error}", "run this again", names[node])
             for node, error in errors.items()

@@ -6,8 +6,17 @@ from typing import Final
 
 import msgspec
 
-from idunno.scheduler.api.calls import CheckNeeds
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.wire.calls import Method, Role
+
+TRIALS_S: Final = 15.0
+"""How long a request waits for the nodes to start a container, which takes about a second."""
+
+
+class AskWorkers(msgspec.Struct, frozen=True):
+    model: str
+    needs: StatedNeeds
+    wait_s: float = TRIALS_S  # a client does not repeat the request before that
 
 
 class ContainerWorkers(msgspec.Struct, frozen=True):
@@ -16,4 +25,4 @@ class ContainerWorkers(msgspec.Struct, frozen=True):
     by_architecture: dict[str, int]
 
 
-CONTAINER_WORKERS: Final = Method("model.container-workers", CheckNeeds, ContainerWorkers, Role.READER)
+CONTAINER_WORKERS: Final = Method("model.container-workers", AskWorkers, ContainerWorkers, Role.READER)
