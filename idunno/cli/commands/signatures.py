@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from idunno.cli.common.running import result, work
 from idunno.cli.common.web_urls import web_urls
 from idunno.client.api import Cluster
 from idunno.client.serving.signatures import HOW_TO_MERGE, ModelSignature, could_merge, parts_of
+from idunno.client.serving.stored import container_of
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
 from idunno.features.config.api import Setting
@@ -29,6 +31,7 @@ from idunno.features.gpus.core.findings import described
 from idunno.features.refusals.client import sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
+from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import BUILT_IN, kind
@@ -67,11 +70,13 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
         judged, parts = await cluster.canary(model), await parts_of(cluster, found)
         app = await cluster.model(found.model) if found.kind == WEB else None
+        container = await container_of(cluster, found.model, found.version) if app else None
         may_run_code = found.kind not in BUILT_IN or kind(found.kind).runs_code
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         page = [
             *_page(found, mismatched, urls.shown(), parts),
             *_settings(found.model, settings),
+            *_container(container),
             *_processes(app),
             *canary.lines(judged),
             *drift.lines(days),
@@ -84,6 +89,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document |= {"sandbox_warnings": warnings} if warnings else {}
         document |= urls.json_fields()
         document |= {"one_process": app.one_process} if app else {}
+        document |= {"container": _container_json(container)} if container else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
         return document, "".join(f"{render.printable(line)}\n" for line in page)
 
@@ -131,6 +137,21 @@ def _settings(model: str, settings: Sequence[Setting]) -> Iterator[str]:
     for one in of_name:
         line = f"  {one.key} = {one.value}" if one.value else f"  {one.key}"
         yield f"{line} (overridden by a flag of this version)" if one.overridden_by else line
+
+
+def _container(container: Container | None) -> Iterator[str]:
+    if container is None:
+        return
+    yield "container"
+    yield f"  image {container.image[:12]}, for {container.architecture}"
+    if container.command and "--command" not in dict(container.flags):
+        yield f"  command: {shlex.join(container.command)}"
+    if container.flags:
+        yield f"  deployed with {' '.join(map(shlex.join, container.flags))}"
+
+
+def _container_json(container: Container) -> dict[str, object]:
+    return {name: getattr(container, name) for name in ("image", "architecture", "command", "port", "flags")}
 
 
 def _processes(app: ModelInfo | None) -> Iterator[str]:

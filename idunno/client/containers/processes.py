@@ -11,6 +11,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from idunno.base.errors import Unavailable
@@ -93,12 +94,31 @@ def _printable(line: bytes) -> str:
 async def _stop(process: asyncio.subprocess.Process) -> None:
     if process.returncode is not None:
         return
-    _signal(process, force=False)
     try:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(process.communicate(), STOP_S)
+        if _stop_run_steps(process.pid):
+            await _await_end(process)
+        _signal(process, force=False)
+        await _await_end(process)
     finally:
         _signal(process, force=True)
+
+
+async def _await_end(process: asyncio.subprocess.Process) -> None:
+    with suppress(TimeoutError):
+        await asyncio.wait_for(process.communicate(), STOP_S)
+
+
+def _stop_run_steps(session: int) -> bool:
+    """Podman removes its working containers after a failed step, but not after a signal. So this
+    ends the RUN steps of our command first, and returns whether there were any."""
+    has_stopped = False
+    for folder in Path("/proc").glob("[0-9]*"):
+        pid = int(folder.name)
+        with suppress(OSError):  # it has ended
+            if os.getsid(pid) == session and (folder / "cmdline").read_bytes().startswith(b"buildah-oci-runtime"):
+                os.kill(pid, signal.SIGTERM)
+                has_stopped = True
+    return has_stopped
 
 
 def _signal(process: asyncio.subprocess.Process, *, force: bool) -> None:

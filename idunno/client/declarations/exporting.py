@@ -18,6 +18,8 @@ from idunno.base.ids import application_named, check_file_name, check_label
 from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
 from idunno.client import compat
+from idunno.client.containers.exports import export_image
+from idunno.client.containers.places import EXPORTED_IMAGE
 from idunno.client.declarations import cluster_file, omissions
 from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry
 from idunno.client.declarations.current import claimed_names, entry_with, own_name, tracking_of
@@ -114,8 +116,19 @@ async def _model_entry(
     config = await config_of(cluster, info.model)
     spec = await stored_spec(cluster, stored, config)
     bare = await _with_needs(cluster, entry_with(stored.settings), stored)
+    omitted = []
     if info.runtime == upstream.KIND:
         entry = _with_servers(bare, await stored_bytes(cluster, stored, upstream.FILE))
+    elif models is not None and spec.launch.container is not None:
+        folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
+        try:
+            await export_image(cluster, stored, spec.launch.container.image, folder / EXPORTED_IMAGE)
+        except PermissionDenied:
+            entry = bare
+            omitted.append("its image, which only its owners and admins can read")
+        else:
+            await _fetch_model(cluster, stored, folder)
+            entry = replace(bare, path=await asyncio.to_thread(os.path.relpath, folder, start))
     elif models is not None:
         folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
         await _fetch_model(cluster, stored, folder)
@@ -124,7 +137,6 @@ async def _model_entry(
     else:
         entry = _with_source(bare, info, await origin_of_version(cluster, stored), spec)
 
-    omitted = []
     access = stored.access or Access(config.secrets, config.network)
     if entry.path and access and stored.other_authors != []:
         entry = bare

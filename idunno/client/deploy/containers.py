@@ -76,7 +76,7 @@ async def find_container(
 
     for text in _build_notes(plan.build) if plan.build else ():
         listener.inform(text)
-    scratch = Path(copies.enter_context(tempfile.TemporaryDirectory(prefix="idunno-")))
+    scratch = Path(copies.enter_context(tempfile.TemporaryDirectory(prefix="idunno-", dir=_scratch_disk())))
     progress = Progress(listener.inform, listener.building)
     made = await ImageMaker(architecture, scratch, progress, client._deadline, check_architecture).make(plan)
     found = await in_thread(container_version, plan, made.image, made.fingerprint)
@@ -87,6 +87,11 @@ def version_fingerprint(plan: ContainerPlan, of_image: str) -> str:
     """It is known without a build. `of_image`: as in Container. Raises OSError."""
     choices = of_image, plan.options.route, sorted(plan.options.env.items()), recorded_flags(plan)
     return fingerprint_of_files(FoundModel(WEB, [*plan.files, made_file(ENTRY, ascii(choices).encode())]))
+
+
+def _scratch_disk() -> str | None:
+    """An archive may have gigabytes, and /tmp is often in memory."""
+    return "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
 
 
 def _build_notes(build: Build) -> Iterator[str]:

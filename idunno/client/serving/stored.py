@@ -10,9 +10,11 @@ from idunno.client.files.files import read_file
 from idunno.features.replicas import client as replicas
 from idunno.models import model_toml
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel, Origin, origin_of
 from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import launch_in
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
@@ -48,6 +50,12 @@ async def stored_run_files(client: Base, stored: StoredModel) -> RunFiles:
     except InvalidArgument:  # such a version has failed, and says why
         contents[model_toml.NAME] = b""
     return RunFiles(lambda name: contents[name] or None)
+
+
+async def container_of(client: Base, model: str, version: int) -> Container | None:
+    """None if the version runs in the sandbox."""
+    stored = await client._call(STORED_MODEL, ByVersion(model, version))
+    return launch_in(await stored_bytes(client, stored, ENTRY)).container if stored.needs.container else None
 
 
 async def origin_of_version(client: Base, stored: StoredModel | None) -> Origin:

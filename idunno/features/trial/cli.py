@@ -41,7 +41,7 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
     request, as `idunno predict` does. Its prints and tracebacks go to standard error.
 
     It needs no cluster, and keeps its packages for the next time. The value of each --secret comes
-    from the environment variable of its name.
+    from the environment variable of its name. With --container or image:, the node needs Podman.
     """
     from idunno.client.deploy.reporting import UNTRIED
     from idunno.client.temporary import trial_node
