@@ -50,6 +50,8 @@ _ERRORS_OF_THE_MODEL: Final = (
 """An unknown category raises none of these. A pickle of another release often does."""
 SLOW_S: Final = 10.0
 """After this long, a deploy reports each worker's failure as soon as it happens."""
+FILES_SHOWN: Final = 1000
+"""All files of a model. Only a build may get more."""
 SETTINGS_S: Final = 2.0
 """How long a dry run waits for the settings of the name."""
 
@@ -453,7 +455,9 @@ def _show_plan(request: DeployRequest, path: str) -> None:
     plan = dry_run(request, path, remembers_container=has_container)
     lines = [f"{request.model} would be of kind {plan.runtime}", *plan.notes]
     lines.append("the build gets:" if plan.dockerfile else "sent:")
-    lines += [f"  {file} ({size_text(size)})" for file, size in plan.files.items()]
+    lines += [f"  {file} ({size_text(size)})" for file, size in list(plan.files.items())[:FILES_SHOWN]]
+    if len(plan.files) > FILES_SHOWN:
+        lines.append(f"  and {len(plan.files) - FILES_SHOWN:,} more, which --json lists")
     if left_out := [f"  {line}" for line in summary(plan.left_out, plan.files)]:
         lines += ["left out:", *left_out]
     if plan.dockerfile:

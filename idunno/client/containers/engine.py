@@ -40,7 +40,7 @@ _ADVICE: Final = {
         "check the image's name, and run `{engine} login REGISTRY`"
     ),
     r"no (image found in|matching manifest)": "choose an image for the workers' architecture",
-    r"requires BuildKit|unknown flag: --secret": "install Docker's buildx plugin",
+    r"requires BuildKit|unknown flag: ..secret": "install Docker's buildx plugin",
 }
 
 

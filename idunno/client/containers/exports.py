@@ -37,7 +37,7 @@ async def _add_layer(client: Base, file: FileVersion, name: str, tar: IO[bytes])
     async def append(offset: int, piece: Buffer) -> None:
         await in_thread(tar.write, piece)
 
-    info = await client.file_client.stat(file.name, version=file.version, timeout_s=client._deadline().left_s())
+    info = await client.file_client.stat(file.name, version=file.version)
     await in_thread(tar.write, _header(name, info.size))
     await get_file(client, file.name, append, deadline=client._deadline(TRANSFER_S), version=file.version)
     await in_thread(tar.write, _padding(info.size))

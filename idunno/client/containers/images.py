@@ -12,10 +12,10 @@ from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
 from idunno.client.connection.base import Deadline
-from idunno.client.containers.builds import Build
 from idunno.client.containers.engine import SILENCE_S, Engine, find_engine
-from idunno.client.containers.plans import ContainerPlan
 from idunno.client.containers.progress import Progress
+from idunno.models.builds.build import Build
+from idunno.models.builds.plans import ContainerPlan
 from idunno.models.images.archive import SavedImage, read_archive
 
 

@@ -9,14 +9,14 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.containers.engine import find_engine
 from idunno.client.containers.images import archive_fingerprint
-from idunno.client.containers.plans import ContainerPlan
-from idunno.client.containers.versions import recorded_flags
 from idunno.client.deploy.containers import container_plan, stated_needs, version_fingerprint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import stored_bytes, stored_run_files
 from idunno.client.sources.provenance import Resolved
 from idunno.features.machines import client as machines
 from idunno.models import model_toml
+from idunno.models.builds.plans import ContainerPlan
+from idunno.models.builds.versions import recorded_flags
 from idunno.models.images.archive import read_archive
 from idunno.models.kinds.launch import Launch
 from idunno.scheduler.api.applications import StoredModel

@@ -19,7 +19,6 @@ from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
 from idunno.client import compat
 from idunno.client.containers.exports import export_image
-from idunno.client.containers.places import EXPORTED_IMAGE
 from idunno.client.declarations import cluster_file, omissions
 from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry
 from idunno.client.declarations.current import claimed_names, entry_with, own_name, tracking_of
@@ -29,6 +28,7 @@ from idunno.client.serving.stored import is_stored, origin_of_version, stored_by
 from idunno.features.accuracy.api import Tracking
 from idunno.features.config.client import config_of
 from idunno.features.replicas import client as replicas
+from idunno.models.builds.places import EXPORTED_IMAGE
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import is_one_process
 from idunno.models.kinds import Origin, entry_of, kind, upstream
@@ -128,7 +128,7 @@ async def _model_entry(
             omitted.append("its image, which only its owners and admins can read")
         else:
             await _fetch_model(cluster, stored, folder)
-            entry = replace(bare, path=await asyncio.to_thread(os.path.relpath, folder, start))
+            entry = replace(bare, path=await asyncio.to_thread(lambda: os.path.relpath(folder, start)))
     elif models is not None:
         folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
         await _fetch_model(cluster, stored, folder)

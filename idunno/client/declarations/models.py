@@ -16,7 +16,6 @@ import msgspec
 from idunno.base.errors import InvalidArgument, NotFound
 from idunno.client import compat
 from idunno.client.connection.base import log
-from idunno.client.containers.places import IMAGE, archive_in, is_image
 from idunno.client.declarations import cluster_file, rollouts
 from idunno.client.declarations.cluster_file import ModelEntry
 from idunno.client.declarations.current import entry_with
@@ -34,6 +33,7 @@ from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fin
 from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
+from idunno.models.builds.places import IMAGE, archive_in, is_image
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.needs import Needs
 from idunno.models.hosted.replication import WorkerCounts

@@ -8,9 +8,9 @@ from contextlib import suppress
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.client.connection.base import Base
-from idunno.client.containers.places import implies_container
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.sources.provenance import Resolved
+from idunno.models.builds.places import implies_container
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 
 
@@ -44,14 +44,14 @@ def is_container(request: DeployRequest, *, is_remembered: bool) -> bool:
     path, wanted = path_of(request), request.project.container
     if implies_container(path):
         if wanted is False:
-            raise InvalidArgument("an image or a Dockerfile always runs in a container: omit --no-container")
+            raise InvalidArgument("an image or a Dockerfile always runs in a container: omit `--no-container`")
         return True
     if not (is_remembered if wanted is None else wanted):
         if flags := request.project.container_flags():
-            raise InvalidArgument(f"{flags[0][0]} is for a container: add --container, or omit it")
+            raise InvalidArgument(f"{flags[0][0]} is for a container: add `--container`, or omit it")
         return False
     if not _is_local(path):
-        how = "omit --container" if wanted else f"add --no-container, since {request.model} remembers --container"
+        how = "omit `--container`" if wanted else f"add `--no-container`, since {request.model} remembers `--container`"
         raise InvalidArgument(f"a container is built from a project on this machine: deploy its folder, or {how}")
     return True
 

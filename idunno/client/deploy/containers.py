@@ -13,16 +13,16 @@ from pathlib import Path
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
-from idunno.client.containers.builds import Build
 from idunno.client.containers.images import ImageMaker
-from idunno.client.containers.plans import ContainerPlan, plan_container
 from idunno.client.containers.progress import Progress
-from idunno.client.containers.versions import container_version, recorded_flags
 from idunno.client.deploy.container_choice import remembered_note
 from idunno.client.deploy.env_files import secrets_set_by
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
+from idunno.models.builds.build import Build
+from idunno.models.builds.plans import ContainerPlan, plan_container
+from idunno.models.builds.versions import container_version, recorded_flags
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import GPU, StatedNeeds
 from idunno.models.hosted.web import WEB

@@ -109,8 +109,8 @@ def dry_run(request: DeployRequest, path: str | os.PathLike[str], *, remembers_c
 def _of_container(request: DeployRequest, path: str | Path) -> DeployPlan:
     # These would slow `import idunno`.
     from idunno.client.containers.images import linux_architecture
-    from idunno.client.containers.versions import container_version
     from idunno.client.deploy.containers import container_plan
+    from idunno.models.builds.versions import container_version
     from idunno.models.images.archive import read_archive
 
     container = container_plan(path, request, _expected_files(request))

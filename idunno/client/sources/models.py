@@ -16,13 +16,13 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
-from idunno.client.containers.places import archive_in, is_image
 from idunno.client.files.remote import as_remote, is_in_bucket, local_copy
 from idunno.client.files.transfer import Progress
 from idunno.client.hub.sources import source_of
 from idunno.client.sources import mlflow
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity
 from idunno.connectors.registry import connector_of, without_secrets
+from idunno.models.builds.places import archive_in, is_image
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.models.runs.options import ProjectOptions

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from idunno.base.text import one_line
-from idunno.client.containers.builds import Build
+from idunno.models.builds.build import Build
 from idunno.models.images.config import RunConfig
 from idunno.models.projects.commands import commands_of, file_of
 from idunno.models.projects.differences import DIFFERENCES_MAX, WEBSOCKET

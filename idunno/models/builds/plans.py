@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.containers.builds import Build, WhyPrivate, plan_build, refuse_writing_options
-from idunno.client.containers.places import EXPORTED_IMAGE, IMAGE, archive_in, is_dockerfile, is_export, is_image
 from idunno.models import model_toml
+from idunno.models.builds.build import Build, WhyPrivate, plan_build, refuse_writing_options
+from idunno.models.builds.places import EXPORTED_IMAGE, IMAGE, archive_in, is_dockerfile, is_export, is_image
 from idunno.models.kinds.files import toml_files
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.launch import Launch

@@ -20,7 +20,7 @@ from idunno.models.starts.services import recipes_in as services_in
 from idunno.models.starts.shell import expanded
 
 SHOWN_MAX: Final = 8
-_USUAL_NAMES: Final = ("Containerfile", "Dockerfile", "dockerfile")
+_USUAL_NAMES: Final[tuple[str, ...]] = ("Containerfile", "Dockerfile", "dockerfile")
 _TOOLING_FOLDER: Final = re.compile(r"(?i)\.?(docker(files)?|containers?|deploy(ments?)?|build|ci|infra|ops)")
 _MAIN_COMPOSE: Final = re.compile(r"(.*/)?(docker-)?compose\.ya?ml")
 
@@ -109,12 +109,13 @@ def _with_arguments(service: Recipe) -> tuple[Recipe, list[str]]:
     """The service with the build arguments that Compose takes from the user's environment, and the
     names of those that stay unset."""
     arguments, unset = {}, []
+    known = dict.fromkeys(os.environ, "")
     for name, written in service.build_arguments.items():
-        pieces = [expanded(piece, os.environ) for piece in (written or f"${{{name}}}").split("$$")]
-        if any(variable in written or not written for variable in re.findall(r"\$\{?\w+", " ".join(pieces))):
+        pieces = (written or f"${{{name}}}").split("$$")
+        if any("$" in expanded(piece, known) for piece in pieces):
             unset.append(name)
         else:
-            arguments[name] = "$".join(pieces)
+            arguments[name] = "$".join(expanded(piece, os.environ) for piece in pieces)
     return replace(service, build_arguments=arguments, build_target=expanded(service.build_target, os.environ)), unset
 
 

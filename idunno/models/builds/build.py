@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from blake3 import blake3
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.containers.context import BuildContext
-from idunno.client.containers.dockerfiles import OwnBuild, own_build
-from idunno.client.containers.selection import Selection
+from idunno.base.text import some_of
+from idunno.models.builds.context import BuildContext
+from idunno.models.builds.own_build import OwnBuild, own_build
+from idunno.models.builds.selection import Selection
 from idunno.models.dockerfiles.writing import WrittenDockerfile, write_dockerfile
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.runs.options import ProjectOptions
+from idunno.models.starts.programs import installed_lists
 from idunno.models.starts.recipes import Recipe, of_dockerfile
+from idunno.models.starts.shell import lines_of
+
+LARGE_BYTES: Final = 50_000_000
+_COPIES_ALL: Final = re.compile(r"(?im)^(?:COPY|ADD) (?:--ch\S+ )*\./? .*")
 
 WhyPrivate: TypeAlias = Callable[[str, Path], str]
 """Takes a file's name and path, and returns why this deploy must leave it out, or ""."""
@@ -44,8 +51,19 @@ class Build:
         else:
             service = f", as {project.service.source} says" if project.service else ""
             yield f"the image is built by {project.folder.root / project.dockerfile} from {self.context.root}/{service}"
+            if large := self._resent_with_code():
+                yield f"`COPY .` makes every change of code send {large} again: see `idunno docs containers`"
         for name in self.context.emptied:
             yield f"the Dockerfile copies {name}, and gets an empty file in its place"
+
+    def _resent_with_code(self) -> str:
+        """What is large, and in or after the layer of the whole project; "" if nothing is."""
+        _, *after = _COPIES_ALL.split("\n".join(lines_of(self.text)), maxsplit=1)
+        if not after:
+            return ""
+        if any(map(installed_lists, of_dockerfile("", after[0]).build_steps)):
+            return "its packages"
+        return some_of([name for name, size in self.context.sizes().items() if size >= LARGE_BYTES])
 
     def masked(self, output: str) -> str:
         """The engine's output without the credentials of the user's package index."""

@@ -13,8 +13,8 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.base.text import some_of
-from idunno.client.containers.context import BuildContext
-from idunno.client.containers.dockerignore import DockerIgnore
+from idunno.models.builds.context import BuildContext
+from idunno.models.builds.dockerignore import DockerIgnore
 from idunno.models.kinds.folders import LFS_POINTER
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined

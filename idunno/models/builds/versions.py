@@ -14,10 +14,10 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.containers.builds import Build
-from idunno.client.containers.launches import ContainerStart, expected_config
-from idunno.client.containers.plans import ContainerPlan
-from idunno.client.containers.selection import ENV_FILE
+from idunno.models.builds.build import Build
+from idunno.models.builds.launches import ContainerStart, expected_config
+from idunno.models.builds.plans import ContainerPlan
+from idunno.models.builds.selection import ENV_FILE
 from idunno.models.hosted.containers import CONTAINERS_SINCE, Container, own_architecture
 from idunno.models.hosted.web import WEB
 from idunno.models.images.archive import SavedImage

@@ -1,0 +1,133 @@
+"""`deploy --container`, `apply` and `try`, with a real engine."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import urllib.error
+from pathlib import Path
+
+import pytest
+
+import idunno
+from idunno.client.sources.provenance import Resolved
+from tests.cluster.harness import until
+from tests.containers.engine import program, write_files
+
+SERVE = 'CMD ["httpd", "-f", "-p", "8080", "-h", "/www"]\n'
+DOCKERFILE = f"FROM busybox\nRUN mkdir /www && cat /proc/sys/kernel/random/uuid > /www/step\nCOPY . /www\n{SERVE}"
+
+
+@pytest.fixture
+def project(tmp_path):
+    return write_files(tmp_path / "site", {"Dockerfile": DOCKERFILE, "index.html": "one", ".env": "KEY=hunter2"})
+
+
+@pytest.fixture
+def scratch(tmp_path, monkeypatch):
+    """The temporary folder of commands."""
+    (tmp_path / "scratch").mkdir()
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "scratch"))
+    return tmp_path / "scratch"
+
+
+@pytest.mark.core
+def test_a_project_is_built_remembered_and_declared(cluster, client, call, engine, project, tmp_path):
+    (project / "link").symlink_to("index.html")
+    before = sorted(project.iterdir())
+    cluster.command("deploy", "built", str(project), "--container", "--port", "8080")
+    assert call("/link") == "one"
+    with pytest.raises(urllib.error.HTTPError, match="404"):
+        call("/.env")
+    step, first = call("/step"), cluster.json("models", "built")["container"]["image"]
+
+    told = []
+    client.deploy("built", write_files(project, {"index.html": "two"}), told=told.append)
+    assert (call(), call("/step")) == ("two", step)
+    for expected in ("`--no-container` ends that", "sending 1 of", "repeat `--port 8080`", ".env (credentials)"):
+        assert expected in "\n".join(told)
+    images = engine.podman("images", "--all", "--no-trunc")
+    assert first not in images
+    assert "building-" not in images
+    assert sorted(project.iterdir()) == before
+
+    file = write_files(tmp_path, {"cluster.toml": '[models.built]\npath = "site"\ncontainer = true'}) / "cluster.toml"
+    assert client.apply(file) == []
+    write_files(project, {"Dockerfile": "FROM busybox\nRUN echo no such $((6*7)); false"})
+    assert len(client.apply(file, dry_run=True)) == 1  # a build would fail
+    with pytest.raises(idunno.InvalidArgument, match="no such 42"):
+        client.apply(file)
+
+    with pytest.raises(idunno.PermissionDenied, match="a node builds and pulls no images"):
+        client.deploy("built", Resolved(project, is_unattended=True))
+    with pytest.raises(idunno.InvalidArgument, match="--no-container"):
+        client.deploy("built", "example:echo")
+    client.deploy("built", "example:echo", container=False)
+    assert client.deploy("built", "example:echo").runtime == "python"
+
+
+def test_an_export_is_the_same_version_and_needs_no_engine(client, call, engine, project, tmp_path, monkeypatch):
+    client.deploy("built", project / "Dockerfile", command="httpd -f -p 9000 -h /", env={"A": "1"})
+    client.export(tmp_path / "all.toml", models=tmp_path / "models")
+    (folder,) = tmp_path.glob("models/built-*")
+    engine.podman("load", "--input", folder / "image.tar")
+    monkeypatch.setenv("PATH", "")
+    assert client.apply(tmp_path / "all.toml") == []
+    client.undeploy("built")
+    client.apply(tmp_path / "all.toml")
+    assert call("/www/") == "one"
+    assert client.apply(tmp_path / "all.toml") == []
+    (folder / "image.tar").unlink()
+    with pytest.raises(idunno.InvalidArgument, match="no image is read"):
+        client.deploy("other", folder)
+
+
+def test_modes_and_links_are_kept_and_a_copied_env_file_is_empty(client, call, project):
+    steps = "COPY . /www\nCOPY .env /env\nRUN stat -c '%a %F' /www/a /www/link /www/empty > /www/seen; cat /env >> /www/seen\n"
+    write_files(project, {"Dockerfile": f"FROM busybox\n{steps}{SERVE}", "a": "a"})
+    (project / "a").chmod(0o751)
+    (project / "link").symlink_to("a")
+    (project / "empty").mkdir(0o700)
+    client.deploy("built", project, container=True)
+    assert call("/seen").splitlines() == ["751 regular file", "777 symbolic link", "700 directory"]
+
+
+def test_an_interrupted_build_leaves_nothing(cluster, engine, project, scratch):
+    def is_in_step():
+        return subprocess.run(["pgrep", "-xf", "sleep 617"], capture_output=True).returncode == 0
+
+    write_files(project, {"Dockerfile": "FROM busybox\nRUN sleep 617"})
+    with cluster.start("deploy", "built", str(project), "--container") as process:
+        until(is_in_step, "the step", timeout_s=120)
+        process.send_signal(signal.SIGTERM)
+        assert "interrupted" in process.communicate(timeout=60)[1]
+    assert not is_in_step()
+    assert list(scratch.iterdir()) == []
+    assert engine.podman("ps", "--all", "--external", "--quiet") == ""
+
+
+def test_try_calls_a_container(cluster, project):
+    write_files(project, {"cgi-bin/echo": "#!/bin/sh\nprintf 'Content-Type: application/json\\r\\n\\r\\n'; cat"})
+    words = ("try", str(project), '{"a": 1}', "--container", "--route", "/cgi-bin/echo")
+    assert cluster.json(*words)["outputs"] == [{"a": 1}]
+
+
+def test_dockers_client_builds_too(client, call, engine, project, monkeypatch):
+    """Podman's service stands in for the daemon."""
+    if not shutil.which("docker"):
+        pytest.skip("Docker's client is not installed")
+    socket = engine.folder / "docker.sock"
+    variables = {"DOCKER_HOST": f"unix://{socket}", "DOCKER_CONFIG": str(engine.folder), "DOCKER_BUILDKIT": "0"}
+    for name, value in (variables | {"IDUNNO_ENGINE": "docker"}).items():
+        monkeypatch.setenv(name, value)
+    dockerfile = f"FROM scratch\nCOPY httpd /bin/\nCOPY index.html /www/\n{SERVE}"
+    write_files(project, {"Dockerfile": dockerfile, "httpd": Path(program("busybox")).read_bytes()})
+    with subprocess.Popen([program("podman"), "system", "service", "--time", "0", f"unix://{socket}"]) as service:
+        try:
+            until(socket.exists, "the service")
+            client.deploy("built", project, container=True)
+            client.deploy("built", "image:localhost/idunno-cache:built.site")
+        finally:
+            service.terminate()
+    assert call() == "one"
