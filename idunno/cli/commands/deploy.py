@@ -14,6 +14,7 @@ import click
 from idunno.base.compat import batch_rejection_in, unanswered_replay_in
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import owners, render
+from idunno.cli.common.container_offer import offering_container
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import BATCH, LOCAL, MODEL, TEXT, Count, Section, command, repeated, settings
 from idunno.cli.common.project_options import (
@@ -163,6 +164,7 @@ class DeployOptions(ProjectFlags):
     help="Do not ask before taking over another user's model, dropping options of the serving version, or serving a "
     "version that fails all recent rows.",
 )
+@offering_container
 def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
@@ -464,4 +466,5 @@ def _show_plan(request: DeployRequest, path: str) -> None:
         lines += ["Dockerfile:", *(f"  {line}" for line in plan.dockerfile.expandtabs().splitlines())]
     for text in plan.warnings:
         lines += f"warning: {text}".split("\n")
+    lines += plan.hint.splitlines()
     result(plan, "\n".join(map(render.printable, lines)))

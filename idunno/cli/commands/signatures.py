@@ -28,7 +28,7 @@ from idunno.features.config.core import CONFIG
 from idunno.features.drift import cli as drift
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
-from idunno.features.refusals.client import sandbox_warnings
+from idunno.features.refusals.client import container_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.hosted.containers import Container
@@ -82,6 +82,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *drift.lines(days),
             *accuracy.lines(scores),
             *(f"warning: {text}" for text in warnings),
+            *(await container_advice(cluster, found.model, warnings) if app else ()),
         ]
         page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}

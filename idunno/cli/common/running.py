@@ -105,11 +105,11 @@ def run(arguments: list[str], command: click.Command, *, where: str = "") -> int
         report("interrupted", where)
         return INTERRUPTED
     except Exception as error:  # noqa: BLE001 - every failure ends here, as one line and a status
-        return _failed(error, arguments, where)
+        return report_failure(error, arguments, where)
     return outcome if isinstance(outcome, int) else DONE
 
 
-def _failed(error: Exception, arguments: list[str], where: str) -> int:
+def report_failure(error: Exception, arguments: list[str], where: str) -> int:
     code = exit_code_of(error)
     if isinstance(error, click.UsageError):
         if error.ctx is not None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.announcing import settings_note
 from idunno.client.deploy.container_choice import is_container, remembered_note
+from idunno.client.deploy.container_hint import ContainerHint
 from idunno.client.deploy.env_files import check_hides_secrets
 from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.request import DeployRequest
@@ -35,6 +36,7 @@ class DeployPlan:
     notes: list[str]  # what was chosen
     warnings: list[str]  # what the version would lack
     dockerfile: str = ""  # the text that builds its container's image; `files` is then what the build gets
+    hint: str = ""  # the `--container` command, if that would end a warning
 
 
 def plan_deploy(
@@ -103,7 +105,15 @@ def dry_run(request: DeployRequest, path: str | os.PathLike[str], *, remembers_c
     local = example_or_path(path)
     if ":" in str(local) and not local.exists():
         raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
-    return _of_files(request, find_local_files(local, request))
+    hint = ContainerHint(request)
+    try:
+        hint.found = find_local_files(local, request)
+    except InvalidArgument as error:
+        hint.add_to(error)
+        raise
+    plan = _of_files(request, hint.found)
+    hint.messages.extend([*plan.notes, *plan.warnings])
+    return replace(plan, hint=hint.text())
 
 
 def _of_container(request: DeployRequest, path: str | Path) -> DeployPlan:

@@ -68,9 +68,12 @@ class Listener:
     progress: Callable[[ModelInfo], None] | None = None
     confirm_dropped: Callable[[], None] | None = None  # after the warning on dropped flags; it raises to refuse
     building: Callable[[str], None] | None = None  # gets the newest line of an engine, and "" at its end
+    overheard: Callable[[str], None] = lambda text: None  # also gets every notice
 
     def inform(self, text: str) -> None:
+        self.overheard(text)
         (self.told or log.info)(text)
 
     def warn(self, text: str) -> None:
+        self.overheard(text)
         (self.told or log.warning)(text)

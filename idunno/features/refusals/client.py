@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base
+from idunno.client.serving.stored import serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
 from idunno.models.hosted.changed_files import REMEDY, listed
+from idunno.models.hosted.config import NO_CONFIG
+from idunno.models.runs.options import ProjectOptions
+from idunno.models.runs.remedies import PROGRAMS, lacks_in
 from idunno.scheduler.api.calls import ByModel
 
 log = logging.getLogger("idunno.client")
@@ -58,6 +63,26 @@ async def sandbox_warnings(client: Base, model: str, version: int) -> list[str]:
     if found.silent:
         warnings.append(f"refusals and changed files on {', '.join(found.silent)} are not known: see `idunno members`")
     return warnings
+
+
+async def container_advice(client: Base, model: str, warnings: Sequence[str]) -> list[str]:
+    """For a web app that was refused a program: the lines with its command for a container."""
+    if not any(one.what == PROGRAMS for one in lacks_in(warnings)):
+        return []
+    if (stored := await serving_version(client, model)) is None:
+        return []
+    spec = await stored_spec(client, stored, NO_CONFIG)
+    access = spec.flags.access
+    options = ProjectOptions(
+        model=model,
+        path=".",
+        container=True,
+        route=spec.launch.route,
+        env=spec.launch.env,
+        env_file=Path(".env") if access.env_file else None,
+        access=access,
+    )
+    return [f"In a container, it gets {PROGRAMS}. In its project's folder, run:", options.deploy_command()]
 
 
 def _changed(report: VersionReport) -> str:

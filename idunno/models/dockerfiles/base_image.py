@@ -102,7 +102,7 @@ def _implied(project: Project, serving: Serving, listing: Listing) -> Iterator[t
     for packages, users in libraries.SYSTEM_PACKAGES.items():
         yield from ((name, packages) for name in users.split() if name in listing.names)
     if listing.needs_git:
-        yield "packages from Git", "git"
+        yield "Git requirements", "git"
     words = set(serving.words)
     for text in map(project.folder.text, serving.modules):
         if _RUNS_PROGRAMS.search(text):

@@ -137,9 +137,9 @@ def _read_for_tool(
     lock, declaration, *settings = map(file.with_name, tools.FILES[listing.tool])
     is_locked = lock.is_file() and (file == lock or listing.tool == "pdm")
     needed = [file] if tools.is_pylock(file) else [declaration, *([lock] if is_locked else [])]
-    for one in needed:
-        if project.name_of(one) not in project.context:
-            why = f"{listing.tool} needs {one}, which the build does not get"
+    for path in needed:
+        if project.name_of(path) not in project.context:
+            why = f"{listing.tool} needs {path}, which the build does not get"
             raise InvalidArgument(f"{why}: add it to the project, or choose another list with --requirements")
     listing.pip.files += [*needed, *(one for one in settings if project.name_of(one) in project.context)]
     listing.copied += map(project.name_of, listing.pip.files)

@@ -15,6 +15,7 @@ from idunno.models.packages.package_lists import toml_in
 from idunno.models.packages.stored_list import reading
 from idunno.models.projects.folder import Folder, joined
 from idunno.models.projects.own_servers import OwnServer
+from idunno.models.starts.shell import lines_of
 
 
 @dataclass(slots=True)
@@ -105,7 +106,7 @@ def _of_bento_image(folder: Folder, module: str, manifest: Manifest) -> Manifest
             case ast.keyword("python_version", ast.Constant(str(version))):
                 manifest.python = version
             case ast.Call(ast.Attribute(owner, method), arguments) if "Image(" in ast.unparse(owner):
-                words = [str(one.value) for one in arguments if isinstance(one, ast.Constant)]
+                words = lines_of("\n".join(str(one.value) for one in arguments if isinstance(one, ast.Constant)))
                 if method == "python_packages" and words:
                     manifest.packages += words
                 elif method == "system_packages" and words:

@@ -24,6 +24,7 @@ from idunno.models.projects.folder import Folder, joined, parents
 from idunno.models.projects.own_servers import OwnServer
 from idunno.models.projects.saved_models import SHOWN_MAX
 from idunno.models.projects.web_app import launch_of
+from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts.credentials import redacted
 from idunno.models.starts.recipes import Recipe, in_shell
 from idunno.models.starts.shell import Words
@@ -38,9 +39,9 @@ _MAKES_APP: Final = re.compile(r"(?m)^(\w+)(?: *:[\w. ]+)? *= *[\w.]*(?:Flask|Fa
 
 
 class SeveralApps(InvalidArgument):
-    """Nothing decides between a project's apps. `commands` has a line for each."""
+    """Nothing decides between a project's apps. `choices` has the options for each."""
 
-    commands = ""
+    choices: Sequence[ProjectOptions] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,10 +142,11 @@ def _undecided(project: Project, names: Sequence[str], *, is_missing: bool = Fal
             f"{options.path} has no Dockerfile, and no web app {options.web or 'that idunno knows'}: say how its "
             "server starts, as in `--command 'python server.py'`, or deploy a model with --no-container"
         )
-    commands = "\n".join(replace(options, web=name, container=True).deploy_command() for name in names[:SHOWN_MAX])
+    choices = [replace(options, web=name, container=True) for name in names[:SHOWN_MAX]]
+    commands = "\n".join(one.deploy_command() for one in choices)
     what = f"no web app {options.web}" if is_missing else f"{len(names)} web apps"
     error = SeveralApps(f"{options.path} has {what}: choose one\n\n{commands}")
-    error.commands = commands
+    error.choices = choices
     return error
 
 

@@ -22,6 +22,7 @@ from idunno.models.dockerfiles.project import Project
 from idunno.models.dockerfiles.serving import Serving, choose_serving
 from idunno.models.dockerfiles.syntax import APP, in_app
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.packages.own_package import PROJECT_FILES
 from idunno.models.projects.commands import recipes_in
 from idunno.models.projects.differences import websockets_in
 from idunno.models.projects.folder import Folder, joined
@@ -39,6 +40,8 @@ class WrittenDockerfile:
     warnings: list[str]
     workers: int
     """The worker processes that its command asks for; 0: it does not say."""
+    source: str
+    """The file that its command is from, if any."""
     secrets: dict[str, bytes] = field(repr=False)
     """The content of each build secret, by its id."""
     hidden: tuple[str, ...] = field(repr=False)
@@ -92,6 +95,7 @@ def _written(project: Project) -> WrittenDockerfile:
         list(dict.fromkeys(map(one_line, project.notes))),
         list(dict.fromkeys(map(one_line, warnings))),
         serving.workers,
+        serving.recipe.source,
         access.secrets | packages.lists,
         tuple(sorted(filter(None, access.hidden), key=len, reverse=True)),
     )
@@ -132,9 +136,9 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
     for library in sorted(listing.names):
         variables |= libraries.VARIABLES.get(library, {})
     # As if the package in src/ were installed.
-    sources = [joined(one, "src") for one in serving.places if project.has_folder(joined(one, "src"))]
-    sources = [one for one in sources if joined(one, "__init__.py") not in project.context]
-    if path := dict.fromkeys([*serving.path, *sources]):
+    packages = [one for one in serving.places if any(joined(one, base) in project.context for base in PROJECT_FILES)]
+    sources = [joined(one, "src") for one in packages if joined(one, "src/__init__.py") not in project.context]
+    if path := dict.fromkeys([*serving.path, *filter(project.has_folder, sources)]):
         variables["PYTHONPATH"] = ":".join(map(in_app, path))
 
     given = {"PORT", *project.options.env, *project.options.access.secret_names}
@@ -177,8 +181,6 @@ def _differences(project: Project, serving: Serving) -> Iterator[str]:
     for other in recipes_in(folder):
         if other.error:
             yield f"{other.source}: nothing of it is applied, because it cannot be read ({other.error})"
-        elif other.kind == "image":
-            yield f"{other.source}: it is not used: deploy its folder, or build it and deploy `image:NAME`"
     if "streamlit" in serving.words:
         yield "Streamlit's page needs a WebSocket, so it stays empty: a WebSocket request gets 501"
     for name in serving.modules:

@@ -90,7 +90,8 @@ def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptio
         whole(path / _entry(found)["entry"])
     if not (likely or api) and found.runtime in saved_models.BARE:
         others = filter(None, [*saved_models.unusable_apps(folder), draft_advice(path, folder.files)])
-        found = replace(found, warnings=[f"only the model file is served; {text}" for text in others])
+        warnings = [f"only the model file is served; {text}" for text in others]
+        found = replace(found, warnings=[*saved_models.unserved_servers(folder), *warnings])
     found = _with_ignored(folder, found, likely, options)
     return _finished(path, found, Launch(), options, folder, is_discovered=False)
 
@@ -99,8 +100,11 @@ def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) ->
     if options.web and path.suffix != ".py":
         raise InvalidArgument(f"{path} is no Python module: for --web, deploy the project's folder")
     if path.suffix != ".py" or api or choices or not (options.web or apps.may_have_app(path)):
-        return _finished(path, find_model(path, api, choices), Launch(), options, is_discovered=False)
-    folder = Folder(_project_of(path))
+        found = find_model(path, api, choices)
+        if path.suffix == ".py" and not api:
+            found = replace(found, warnings=[*found.warnings, *saved_models.unserved_script(path)])
+        return _finished(path, found, Launch(), options, is_discovered=False)
+    folder = Folder(project_of(path))
     every, name = apps.apps_in(folder, options.variables), os.path.relpath(path, folder.root)
     own = [app for app in every if app.file == name]
     if options.web:
@@ -120,7 +124,7 @@ def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) ->
     return _of_app(folder, own, own, options, only_named=True)  # its folder may be a home directory
 
 
-def _project_of(module: Path) -> Path:
+def project_of(module: Path) -> Path:
     """The nearest folder that lists packages, up to the current one; or else the module's own,
     outside of its package."""
     above = list(Path(os.path.relpath(module)).parents) if module.resolve().is_relative_to(Path.cwd()) else []

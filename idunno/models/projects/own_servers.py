@@ -52,14 +52,18 @@ def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
     return list(servers)
 
 
-def _server_of(folder: Folder, name: str) -> Iterator[OwnServer]:
-    text = re.sub(r"(?m)^[ \t]*#.*", "", folder.text(name))
+def library_in(text: str, with_imported: Callable[[], str]) -> str:
+    """The library whose server a module starts, or "". `with_imported` also reads the modules that
+    it imports, where Gradio's interface is often built."""
+    code = re.sub(r"(?m)^[ \t]*#.*", "", text)
     for library, sign in _SIGNS.items():
-        if not re.search(sign, text, re.MULTILINE):
-            continue
-        # Gradio's interface is often built in another module than the one that launches it.
-        modules = folder.imported(name)[0] if library == "gradio" else [name]
-        imports = re.compile(rf"(?m)^[ \t]*(from |import (.*, *)?){re.escape(library)}\b")
-        if any(imports.search(folder.text(one)) for one in modules):
-            yield OwnServer(name, library)
-            return
+        if re.search(sign, code, re.MULTILINE):
+            imports = rf"(?m)^[ \t]*(from |import (.*, *)?){re.escape(library)}\b"
+            if re.search(imports, with_imported() if library == "gradio" else code):
+                return library
+    return ""
+
+
+def _server_of(folder: Folder, name: str) -> Iterator[OwnServer]:
+    if library := library_in(folder.text(name), lambda: "\n".join(map(folder.text, folder.imported(name)[0]))):
+        yield OwnServer(name, library)

@@ -7,25 +7,29 @@ import platform
 import posixpath
 import re
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models import model_toml
 from idunno.models.kinds import FoundModel, find_model
+from idunno.models.kinds.contents import head
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.repositories import CONFIG, Choices
 from idunno.models.kinds.unknown import NoSingleModel
 from idunno.models.kinds.usage import EXPECT, is_model_file, used_files
+from idunno.models.projects import own_servers
 from idunno.models.projects.drafts import draft_advice
-from idunno.models.projects.folder import TESTS, Folder, joined, parents
+from idunno.models.projects.folder import TESTS, TEXT_BYTES_MAX, Folder, joined, parents
 from idunno.models.runs.options import ProjectOptions
 
 SHOWN_MAX: Final = 12
 BARE: Final = ("sklearn", "xgboost", "lightgbm", "catboost", "pytorch", "onnx", "keras")
 """The kinds that serve one file of a folder."""
 _OF_A_FOLDER: Final = ("MLmodel", "saved_model.pb", "model-settings.json", "bento.yaml")
-_NO_API: Final = re.compile(r"(?m)^(?:import|from) (streamlit|gradio|tornado|aiohttp|bentoml)\b")
+_NOT_SERVED: Final = "{} starts its own server with {}, which the sandbox does not run"
+_NO_API: Final = re.compile(r"(?m)^(?:import|from) (streamlit|gradio|tornado|aiohttp|bentoml|litserve)\b")
 
 
 def only_model(
@@ -60,7 +64,7 @@ def only_model(
     left_out = {name: "not part of the model" for name, path in folder.files.items() if path not in sent}
     notes = [f"serving the model {models[0]}", *(note for note in found.notes if "for a single file" not in note)]
     scripts = [name for name in left_out if name.endswith(".py")]
-    warnings = []
+    warnings = unserved_servers(folder)
     if scripts:
         warnings.append(f"{models[0]} is served without any preprocessing in {some_of(scripts, 3)}: {EXPECT}")
     return replace(found, files=list(files.values()), notes=notes, left_out=left_out, warnings=warnings)
@@ -100,6 +104,19 @@ def unusable_apps(folder: Folder) -> list[str]:
         for name in names
         if re.search(r"(?m)^[ \t]*[\w.]+ *= *[\w.]*(Flask|FastAPI)\(", folder.text(name))
     ][:1]
+
+
+def unserved_servers(folder: Folder) -> list[str]:
+    """For a folder whose model file is served: the warning on the script that its owner runs."""
+    servers = own_servers.likeliest(folder, own_servers.servers_in(folder))
+    return [_NOT_SERVED.format(*one) for one in servers[:1]]
+
+
+def unserved_script(module: Path) -> list[str]:
+    """The same warning, for a module that is deployed as a model."""
+    text = head(module, TEXT_BYTES_MAX).decode(errors="replace")
+    library = own_servers.library_in(text, lambda: text)
+    return [_NOT_SERVED.format(module.name, library)] if library else []
 
 
 def is_meant_as_model(folder: Folder) -> bool:

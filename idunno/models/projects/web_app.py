@@ -208,8 +208,8 @@ def _launch(declared: Declarations, code: CodePaths) -> Launch:
             directory == base,
         )
 
-    declared = [app.command.directory] if app.command and app.command.directory else []
-    directory = max([*parents(app.file), *declared], key=evidence)
+    of_command = [app.command.directory] if app.command and app.command.directory else []
+    directory = max([*parents(app.file), *of_command], key=evidence)
     # `import logging` does not mean a package's own logging.py.
     libraries = {*sys.stdlib_module_names, *IMPORTS, "celery", "redis"}
     roots = [one.root for one in needs if not one.is_relative and one.name not in libraries]

@@ -24,7 +24,9 @@ NAME_CHARACTERS_MAX: Final = 100
 SHELLS: Final = ("sh", "bash")
 SERVICES: Final = {"http": 80, "https": 443}
 """A process without a network cannot read /etc/services."""
-NO_PROCESSES: Final = "a model can start only threads; see `idunno docs sandbox`"
+NO_PROCESSES: Final = (
+    "a model can start only threads, unless it is a server with `--container`; see `idunno docs sandbox`"
+)
 
 
 class Reporter:

@@ -1,0 +1,109 @@
+# Finds the `--container` command that gives a project what it lacks in the sandbox.
+#
+# Rule 1: a command is suggested only if its build can be planned, and it serves the same app.
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.containers.builds import Build, plan_build
+from idunno.client.containers.dockerfiles import own_build
+from idunno.models.dockerfiles.base_image import has_newer_syntax
+from idunno.models.dockerfiles.serving import SeveralApps
+from idunno.models.packages.choosing import LISTS
+from idunno.models.projects import apps, own_servers
+from idunno.models.projects.commands import recipes_in, steps_of
+from idunno.models.projects.find import project_of
+from idunno.models.projects.folder import Folder
+from idunno.models.runs import remedies
+from idunno.models.runs.options import ProjectOptions
+from idunno.models.runs.remedies import Lack
+from idunno.models.starts import pythons
+from idunno.models.starts.recipes import Recipe
+
+
+class Suggestion(NamedTuple):
+    """What a container adds, and the options for each app that it could serve."""
+
+    gains: list[str]
+    choices: Sequence[ProjectOptions]
+
+
+def suggest(options: ProjectOptions, lacks: Sequence[Lack]) -> Suggestion | None:
+    try:
+        options = _for_container(options)
+        build = plan_build(Path(options.path), options, lambda name, path: "")
+        if build.written is None and not _starts_server(build):
+            return None
+        gains = [one.what for one in lacks if _is_supplied(one, build)]
+    except SeveralApps as error:
+        is_wanted = any(one.what == remedies.OWN_SERVER for one in lacks) and not options.web
+        return Suggestion([remedies.OWN_SERVER], error.choices) if is_wanted else None
+    except (InvalidArgument, OSError, RecursionError):  # rule 1: the deploy's own messages stand
+        return None
+    return Suggestion(list(dict.fromkeys(gains)), [options]) if gains else None
+
+
+def _for_container(options: ProjectOptions) -> ProjectOptions:
+    """Without the options that a container refuses. Raises InvalidArgument, OSError."""
+    path, options = Path(options.path), replace(options, container=True, relax=False)
+    if not path.is_dir():
+        root = project_of(path)
+        if path.suffix != ".py" or not any((root / name).is_file() for name in LISTS):  # it may be a home directory
+            raise InvalidArgument(f"{path} is not in a project: deploy a folder")
+        module = path.resolve().relative_to(root.resolve()).as_posix()
+        name = options.web.rpartition(":")[2]
+        path, options = root, replace(options, path=str(root), web=f"{module}:{name}" if name else module)
+    project = own_build(path, options)
+    if not project.dockerfile:
+        return options
+    is_same = not options.web or _is_started(project.folder, project.dockerfile, options)
+    return replace(options, web="" if is_same else options.web, requirements=None, groups=(), extras=())
+
+
+def _is_started(folder: Folder, dockerfile: str, options: ProjectOptions) -> bool:
+    """Whether the Dockerfile starts the app of `--web`."""
+    named = apps.named(folder, apps.apps_in(folder, options.variables), options.web)
+    recipes = [app.command.recipe for app in named if app.command]
+    return any(dockerfile in (one.source, one.dockerfile) for one in recipes) or options.web in folder.text(dockerfile)
+
+
+def _starts_server(build: Build) -> bool:
+    """Many a Dockerfile only trains the model, or is for development."""
+    folder, service = build.project.folder, build.project.service
+    recipe = service or build.recipe
+    line = " ".join(word for step in steps_of(folder, recipe, {}) for word in step.words)
+    has_plain_base = re.match(r"(.*/)?(python|ubuntu|debian|alpine)(:|$)", build.recipe.base)
+    if "jupyter" in line or (has_plain_base and line in ("", "bash", "/bin/bash", "sh")):
+        return False
+    if re.search(r"(?im)^\s*EXPOSE\s", build.text) or (service is not None and service.has_ports):
+        return True
+    if not re.search(r"python|\.py\b", line) or re.search("corn|serve|streamlit|flask|port", line):
+        return True
+    has_app = any(app.command for app in apps.apps_in(folder, {}))
+    return has_app or any(Path(one.file).stem in line for one in own_servers.servers_in(folder))
+
+
+def _is_supplied(lack: Lack, build: Build) -> bool:
+    folder = build.project.folder
+    if lack.what == remedies.NEWER_PYTHON:  # and not a typing error
+        return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
+    if lack.what == remedies.PYTHON:
+        return _has_other_python(build.recipe)
+    declaring = [one for one in recipes_in(folder) if one.source == lack.source]
+    if not declaring:
+        return True
+    if build.written is not None:
+        return posixpath.basename(lack.source) in build.text or lack.source == build.written.source
+    used = [build.recipe, *filter(None, [build.project.service])]
+    return any(one.source == lack.source for one in used) or declaring[0].kind == "script"
+
+
+def _has_other_python(recipe: Recipe) -> bool:
+    version = pythons.of_image(recipe.base)
+    return not version or bool(pythons.unmet({recipe.source: version}))
