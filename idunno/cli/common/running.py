@@ -110,6 +110,7 @@ def run(arguments: list[str], command: click.Command, *, where: str = "") -> int
 
 
 def report_failure(error: Exception, arguments: list[str], where: str) -> int:
+    """Print a command's error, and return its exit status."""
     code = exit_code_of(error)
     if isinstance(error, click.UsageError):
         if error.ctx is not None:

@@ -63,7 +63,7 @@ VARIABLES: Final = {
     "streamlit": {"STREAMLIT_SERVER_HEADLESS": "true", "STREAMLIT_BROWSER_GATHER_USAGE_STATS": "false"},
     "bentoml": {"BENTOML_DO_NOT_TRACK": "True"},
 }
-"""A container has no network for telemetry, and no terminal for a question."""
+"""A container has no network for telemetry, and no terminal for a prompt."""
 BESIDE: Final = {
     r"gradio==([34]|5\.\d)\.": ("huggingface-hub<1", "pydantic<2.11", "starlette<1"),
     r"flask==2\.[0-2]\b": ("werkzeug<3",),

@@ -24,7 +24,6 @@ from idunno.models.dockerfiles.syntax import APP, in_app
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.packages.own_package import PROJECT_FILES
 from idunno.models.projects.commands import recipes_in
-from idunno.models.projects.differences import websockets_in
 from idunno.models.projects.folder import Folder, joined
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts import programs
@@ -181,11 +180,8 @@ def _differences(project: Project, serving: Serving) -> Iterator[str]:
     for other in recipes_in(folder):
         if other.error:
             yield f"{other.source}: nothing of it is applied, because it cannot be read ({other.error})"
-    if "streamlit" in serving.words:
-        yield "Streamlit's page needs a WebSocket, so it stays empty: a WebSocket request gets 501"
     for name in serving.modules:
         text = folder.text(name)
-        yield from websockets_in(name, text)
         if re.search(r"\bbentoml\.(\w+\.(get|load_model)|models\.BentoModel)\(", text):
             yield f"{name}: the image lacks BentoML's model store: load the model from a file of the project"
         is_script = os.path.basename(name) in map(os.path.basename, serving.words)

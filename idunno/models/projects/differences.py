@@ -191,13 +191,9 @@ def _of_other_files(declared: Declarations) -> Iterator[Difference]:
                 yield _plain(f"{name}: it is not read: if it starts the app, write that command into a Procfile")
 
 
-def websockets_in(name: str, text: str) -> Iterator[str]:
-    for found in WEBSOCKET.finditer(text):
-        yield f"{name}: `{found[0].strip()}` is not served: a WebSocket request gets 501"
-
-
 def _of_code(name: str, text: str, choice: Choice, given: Given) -> Iterator[Difference]:
-    yield from map(_plain, websockets_in(name, text))
+    for found in WEBSOCKET.finditer(text):
+        yield _plain(f"{name}: `{found[0].strip()}` is not served: a WebSocket request gets 501")
     if patch := re.search(r"\b(monkey\.patch_all|eventlet\.monkey_patch)\(", text):
         yield _plain(f"{name}: `{patch[1]}()` does nothing, because idunno needs real threads")
     if choice.script and "WERKZEUG_RUN_MAIN" in text and "WERKZEUG_RUN_MAIN" not in given.variables:

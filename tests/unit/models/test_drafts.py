@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.cli.common.running import _failed
+from idunno.cli.common.running import report_failure
 from idunno.models.kinds.usage import files_below
 from idunno.models.projects.drafts import draft_advice
 from tests.support.python_models import serve, write  # noqa: F401
@@ -187,5 +187,5 @@ def test_other_code_gets_no_draft(tmp_path):
 
 def test_the_command_prints_a_draft_as_it_is(tmp_path, capsys):
     advice = advice_for(write(tmp_path, RECIPES["SageMaker"]))
-    _failed(InvalidArgument(advice), [], "")
+    report_failure(InvalidArgument(advice), [], "")
     assert advice in capsys.readouterr().err
