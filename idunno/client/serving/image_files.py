@@ -1,30 +1,21 @@
-"""Stores an image as private files of a version, and fetches it again."""
+"""Stores an image as private files of a version."""
 
 from __future__ import annotations
 
 import io
-import tarfile
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
-from posixpath import basename
 from typing import IO
-
-import msgspec
 
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
-from idunno.client.files.files import discard, get_file, put_file, read_file
-from idunno.client.files.local_files import replacing_aside
-from idunno.client.files.transfer import Progress, Tally, several, sink_of
+from idunno.client.files.files import discard, put_file
+from idunno.client.files.transfer import Progress, Tally, several
 from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.models.images.archive import Layer, SavedImage, layer_pieces, opened, uncompressed_size
-from idunno.models.images.config import ImageConfig, damaged, decode
-from idunno.models.images.manifests import DOCKER_MANIFEST
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds import size_text
-from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import FileVersion
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import REUSE, Reuse
@@ -96,42 +87,3 @@ def _source_of(tar: IO[bytes], layer: Layer) -> Source:
         return await in_thread(lambda: next(pieces, b""))
 
     return read
-
-
-async def save_image(client: Base, stored: StoredModel, image: str, target: Path) -> None:
-    """Write a version's image as `docker save` does. Raises PermissionDenied before it writes."""
-    config_file = _file_at(stored, config_path(image))
-    content = await read_file(client, config_file.name, client._deadline(), config_file.version)
-    digests = decode(content, ImageConfig, "its configuration").layers()
-    layers = [_file_at(stored, layer_path(digest)) for digest in digests]
-    entry = {"Config": basename(config_file.path), "Layers": [basename(layer.path) for layer in layers]}
-    manifest = msgspec.json.encode([entry])
-
-    target.parent.mkdir(parents=True, exist_ok=True)
-    async with replacing_aside(target) as tar:
-        _begin_member(tar, DOCKER_MANIFEST, len(manifest))
-        tar.write(manifest)
-        for file in dict.fromkeys([config_file, *layers]):
-            info = await client.file_client.stat(file.name, version=file.version)
-            _begin_member(tar, basename(file.path), info.size)
-            await get_file(client, file.name, sink_of(tar), version=file.version, deadline=client._deadline(TRANSFER_S))
-        _pad(tar)
-        tar.write(bytes(2 * tarfile.BLOCKSIZE))  # the mark of its end
-
-
-def _file_at(stored: StoredModel, path: str) -> FileVersion:
-    file = next((file for file in stored.private_files if file.path == path), None)
-    if file is None:
-        raise damaged(f"{stored.settings.model} lacks {path}")
-    return file
-
-
-def _begin_member(tar: IO[bytes], name: str, size: int) -> None:
-    header = tarfile.TarInfo(name)
-    header.size = size
-    _pad(tar)
-    tar.write(header.tobuf())
-
-
-def _pad(tar: IO[bytes]) -> None:
-    tar.write(bytes(-tar.tell() % tarfile.BLOCKSIZE))

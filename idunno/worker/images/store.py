@@ -3,7 +3,7 @@
 Rule 1: An image counts only while it has a LOADED record, which is written after all is synced.
 Rule 2: While it is loaded or removed, its record is PARTIAL. `tidy` removes such an image with its
         layers, so a crash or an error needs no other repair.
-Rule 3: A removal renames and deletes, but writes nothing, so that it works on a full disk."""
+Rule 3: A record changes only by a rename, so that a full disk cannot damage it."""
 
 from __future__ import annotations
 

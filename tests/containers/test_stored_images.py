@@ -1,0 +1,76 @@
+"""An image's life in a real cluster: reuse, privacy, backup and removal."""
+
+from __future__ import annotations
+
+import io
+import os
+import urllib.request
+
+import pytest
+
+import idunno
+from idunno.base.errors import InvalidArgument, PermissionDenied
+from tests.cluster.harness import Cluster, free_ports, until
+from tests.cluster.users import log_in
+
+DOCKERFILE = 'FROM busybox\nCOPY index.html /www/\nCMD ["httpd", "-f", "-p", "8000", "-h", "/www"]\n'
+
+
+def saved(engine, folder, page):
+    tag = engine.build(f"stored-{page}", DOCKERFILE, {"index.html": page * 2_000})
+    return f"image:{engine.save(tag, folder / f'{page}.tar', 'oci-archive')}"
+
+
+def page_at(url):
+    try:
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return response.read(3).decode()
+    except OSError:
+        return None
+
+
+@pytest.mark.core
+def test_layers_are_sent_once_private_and_removed(cluster, gateway, engine, tmp_path):
+    told = []
+    with idunno.connect(cluster.directory) as client, log_in(cluster, "stranger-to-layers") as stranger:
+        client.deploy("layers-a", saved(engine, tmp_path, "one"))
+        client.deploy("layers-b", saved(engine, tmp_path, "two"), told=told.append)
+        assert any("sending 1 of" in line for line in told), told
+        names = [row.name for row in client.ls(".idunno/models/layers-b/private/")]
+        for name in names:
+            with pytest.raises(PermissionDenied, match="only the owners of layers-b"):
+                stranger.get(name, io.BytesIO())
+
+        (image,) = (os.path.basename(name).removesuffix(".json") for name in names if name.endswith(".json"))
+        records = f"*/image-records/{image}.*"
+        client.undeploy("layers-a")
+        assert page_at(f"{gateway}/web/layers-b/") == "two"
+        assert any(cluster.directory.glob(records))
+        client.undeploy("layers-b")
+        assert client.ls(".idunno/models/layers-") == []
+        until(lambda: not any(cluster.directory.glob(records)), "the removal of the image")
+
+
+def test_a_refused_deploy_leaves_no_layer(cluster, engine, tmp_path):
+    with idunno.connect(cluster.directory) as client:
+
+        def give_up(done, total):
+            raise InvalidArgument("given up")
+
+        with pytest.raises(InvalidArgument, match="given up"):
+            client.deploy("given-up", saved(engine, tmp_path, "six"), sent=give_up)
+        assert client.ls(".idunno/models/given-up/") == []
+
+
+def test_a_restored_cluster_serves_the_image(engine, tmp_path):
+    backup, address = str(tmp_path / "backup"), f"127.0.0.1:{free_ports(1)}"
+    with Cluster(1) as old:
+        old.command("deploy", "kept", saved(engine, tmp_path, "old"))
+        old.command("snapshot", backup, "--with-files")
+    new = Cluster(1)
+    new.configure("n1", http=address)
+    with new:
+        new.down()
+        new.command("restore", backup)
+        new.up()
+        assert until(lambda: page_at(f"http://{address}/web/kept/"), "the app") == "old"
