@@ -25,6 +25,7 @@ nav:
       - getting-started/three-machines.md
   - Guides:
       - guides/your-project.md
+      - guides/containers.md
       - guides/trained-models.md
       - guides/predictions.md
       - guides/datasets.md
@@ -83,6 +84,7 @@ nav:
       - Your code:
           - reference/projects.md
           - reference/web-apps.md
+          - reference/containers.md
           - reference/model-py.md
           - reference/config.md
           - reference/secrets.md

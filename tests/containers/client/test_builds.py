@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import base64
+import json
+import re
 import shutil
 import signal
 import subprocess
@@ -45,8 +48,9 @@ def test_a_project_is_built_remembered_and_declared(cluster, client, call, engin
     told = []
     client.deploy("built", write_files(project, {"index.html": "two"}), told=told.append)
     assert (call(), call("/step")) == ("two", step)
-    for expected in ("`--no-container` ends that", "sending 1 of", "repeat `--port 8080`", ".env (credentials)"):
+    for expected in ("`--no-container` ends that", "repeat `--port 8080`", ".env (credentials)"):
         assert expected in "\n".join(told)
+    assert re.search(r"sending \d of \d layers \(\d+ kB", "\n".join(told))
     images = engine.podman("images", "--all", "--no-trunc")
     assert first not in images
     assert "building-" not in images
@@ -105,6 +109,13 @@ def test_an_interrupted_build_leaves_nothing(cluster, engine, project, scratch):
     assert not is_in_step()
     assert list(scratch.iterdir()) == []
     assert engine.podman("ps", "--all", "--external", "--quiet") == ""
+
+
+def test_an_upload_over_http_is_never_built(call, gateway):
+    body = {"parameters": {"file:Dockerfile": base64.b64encode(DOCKERFILE.encode()).decode()}}
+    with pytest.raises(urllib.error.HTTPError) as refusal:
+        call("/v2/repository/models/built/load", json.dumps(body).encode(), gateway)
+    assert b"a node builds and pulls no images" in refusal.value.read()
 
 
 def test_try_calls_a_container(cluster, project):
