@@ -1,8 +1,9 @@
 # Everything with which a node runs user code: sandboxes, model environments and trainings.
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from idunno.base.ids import Index, NodeId
 from idunno.base.tasks import Tasks
@@ -26,9 +27,11 @@ from idunno.scheduler.core.placement.holders import eligible
 from idunno.sdfs.core.training_names import CONVERSIONS, TRAININGS
 from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
-from idunno.worker.images.images import Images
-from idunno.worker.images.store import ImageStore
 
+if TYPE_CHECKING:
+    from idunno.worker.images.images import Images
+
+IMAGE_RECORDS: Final = "image-records"
 MEMORY_PERCENT: Final = 80
 """One process's share of the node's memory: a model that is tried alone must leave some."""
 ROWS_BYTES: Final = 500 * 10**6
@@ -75,16 +78,13 @@ class UserCode:
             )
             ContainerSurvey(node)
             bytes_max = parse_size("environments_disk", config.environments_disk)
-            store = ImageStore(Path(sandboxes.directory, "image-records"), sandboxes.podman)
-            self._images = images = Images(store, node.files, node.cluster)
-            node.applier.subscribe(lambda index, effect: images.models_changed(), ModelChanged)
             self.of_models = environments = Environments(
                 sandboxes,
                 node.files,
                 machine,
                 bytes_max=bytes_max,
                 model_network=config.model_network,
-                images=images,
+                images=partial(self._started_images, sandboxes),
                 admit_container=self.containers.admit,
             )
             records = Records(node.files, machine)
@@ -105,8 +105,8 @@ class UserCode:
             self._tasks.begin(self._sandboxes.remove_leftovers(), "removal of old sandboxes")
         if isinstance(self.of_models, Environments):
             self._tasks.begin(self.of_models.sweep_for_ever(), "sweep of environments")
-        if self._images is not None:
-            self._tasks.begin(self._images.sweep_for_ever(), "sweep of images")
+        if self._sandboxes is not None and Path(self._sandboxes.directory, IMAGE_RECORDS).exists():
+            self._started_images(self._sandboxes)  # it removes what is no longer needed
         for trainer in self._trainers:
             trainer.start()
 
@@ -116,6 +116,18 @@ class UserCode:
             await self.containers.stop()
         for trainer in self._trainers:
             await trainer.stop()
+
+    def _started_images(self, sandboxes: Sandboxes) -> Images:
+        """A node that has never had an image imports none of this."""
+        from idunno.worker.images.images import Images
+        from idunno.worker.images.store import ImageStore
+
+        if self._images is None:
+            store = ImageStore(Path(sandboxes.directory, IMAGE_RECORDS), sandboxes.podman)
+            self._images = images = Images(store, self._node.files, self._node.cluster)
+            self._node.applier.subscribe(lambda index, effect: images.models_changed(), ModelChanged)
+            self._tasks.begin(images.sweep_for_ever(), "sweep of images")
+        return self._images
 
     def _output(self, training: str) -> OutputBuffer | None:
         return next(filter(None, (trainer.output(training) for trainer in self._trainers)), None)

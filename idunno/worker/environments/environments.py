@@ -13,7 +13,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
@@ -48,10 +48,12 @@ from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel, can_install
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
-from idunno.worker.images.images import Images
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.model_files import is_of_image
 from idunno.worker.storage.stored_files import STORE_S, on_disk
+
+if TYPE_CHECKING:
+    from idunno.worker.images.images import Images
 
 log = logging.getLogger("idunno.worker")
 
@@ -99,7 +101,7 @@ class Environments(ModelCode):
         bytes_max: int,
         variables: Mapping[str, str] = os.environ,
         model_network: str = "granted",
-        images: Images | None = None,
+        images: Callable[[], Images] | None = None,
         admit_container: Callable[[str, int], Awaitable[None]] | None = None,
     ) -> None:
         self.unconfined = sandboxes.unconfined
@@ -162,7 +164,7 @@ class Environments(ModelCode):
         if not architecture or assignment.runtime != WEB or self._images is None:
             raise Unresolvable("only a web app that requires containers can have an image: use `idunno deploy`")
         progress = self._progress[assignment.model, assignment.version] = Progress()
-        return self._images.held(files, architecture, progress.begin)
+        return self._images().held(files, architecture, progress.begin)
 
     async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
         if assignment.runtime != upstream.KIND:

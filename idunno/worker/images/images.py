@@ -61,8 +61,6 @@ class Images:
             self._changed.set()
 
     async def sweep_for_ever(self) -> None:
-        if not await in_thread(self._store.folder.exists):  # this node has never had an image
-            await self._changed.wait()
         while True:
             self._changed.clear()
             try:
@@ -93,7 +91,7 @@ class Images:
 
     async def _load(self, image: VersionImage, on_step: Callable[[str], None]) -> None:
         """After an error, the sweep removes what is left."""
-        on_step("waiting for another image" if self._lock.locked() else "")
+        on_step("preparing the image store")
         try:
             async with self._lock:
                 await self._store.tidy()
