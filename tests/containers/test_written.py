@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from idunno.client.containers.builds import plan_build
+from idunno.models.builds.build import plan_build
 from idunno.models.dockerfiles import installing
 from idunno.models.runs.options import ProjectOptions
 from tests.cluster.harness import Cluster, CommandFailed, free_ports

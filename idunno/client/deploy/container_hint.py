@@ -42,7 +42,7 @@ class ContainerHint:
         request, lacks = self._request, self.lacks(error)
         if not lacks:
             return ""
-        from idunno.client.containers.suggestions import suggest  # it would slow other deploys
+        from idunno.models.builds.suggestions import suggest  # it would slow other deploys
 
         options = replace(
             request.project,

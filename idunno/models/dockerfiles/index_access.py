@@ -21,6 +21,8 @@ from idunno.models.requirements.pip_settings import FILE_VARIABLES, pip_settings
 
 INDEX: Final = "index"
 """The id of the secret that is a shell script, and sets the variables."""
+TOKEN_MIN: Final = 16
+"""In characters. A shorter name without a password is a user's."""
 _PLACES: Final = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_FIND_LINKS", "PIP_CONSTRAINT")
 _BUNDLES: Final = ("PIP_CERT", "SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO")
 _OF_TOOLS: Final = re.compile(
@@ -81,7 +83,7 @@ def index_access(project: Project, lists: str, environment: Mapping[str, str]) -
 
 def credentials_in(text: str) -> Iterator[str]:
     """The passwords and tokens that are written out in URLs."""
-    words = [password or user for user, password, _ in _LOGIN.findall(text)]
+    words = [password or user for user, password, _ in _LOGIN.findall(text) if password or len(user) >= TOKEN_MIN]
     words += re.findall(r"""(?i)[?&][\w-]*(?:token|key|sig\w*)=([^\s&"']+)""", text)
     for word in words:
         if not word.startswith("$"):

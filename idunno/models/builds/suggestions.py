@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.containers.builds import Build, plan_build
-from idunno.client.containers.dockerfiles import own_build
+from idunno.models.builds.build import Build, plan_build
+from idunno.models.builds.own_build import own_build
 from idunno.models.dockerfiles.base_image import has_newer_syntax
 from idunno.models.dockerfiles.serving import SeveralApps
 from idunno.models.packages.choosing import LISTS
