@@ -90,9 +90,8 @@ class PortChoice:
         found = some_of([f"port {port} {answers[port].value}" for port in ports])
         if all(answers[port] is Answer.OTHER for port in ports):
             return f"the container's {found}: start an HTTP server, without TLS; {longer}"
-        return (
-            f"for GET {path}, the container's {found}: check `--port`, or name another path with `--health`; {longer}"
-        )
+        advice = "check `--port`, or name another path with `idunno config NAME --health PATH`"
+        return f"for GET {path}, the container's {found}: {advice}; {longer}"
 
     @property
     def _named(self) -> set[int]:
