@@ -20,7 +20,7 @@ from pathlib import Path
 from online_load import HttpCluster, family, in_turn, median
 from web_apps import CORES, Server
 
-from tests.containers.engine import Engine, web_image, write_files
+from tests.containers.engine import Engine, web_image_with, write_files
 
 CONNECTIONS = 16
 TARGETS = {2: 0.8, 20: 0.95}  # by the milliseconds of a request
@@ -43,7 +43,6 @@ def predict(row: Row):
     return {"ms": row.ms}
 """
 DOCKERFILE = """FROM {base}
-RUN pip install --no-cache-dir uvloop httptools
 COPY main.py .
 CMD exec uvicorn main:app --port $PORT --workers {workers} --no-access-log
 """
@@ -104,7 +103,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=27_400)
     parser.add_argument("--workers", type=int, default=CORES, help="of uvicorn")
     args = parser.parse_args()
-    dockerfile = DOCKERFILE.format(base=web_image(), workers=args.workers)
+    dockerfile = DOCKERFILE.format(base=web_image_with("uvloop httptools"), workers=args.workers)
     with own_engine() as engine, HttpCluster(1, args.port) as cluster:
         files = {"main.py": APP, "Dockerfile": dockerfile, "model.toml": "processes = 1"}
         project = write_files(engine.folder / "project", files)

@@ -12,6 +12,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+import zlib
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -129,6 +130,13 @@ def web_image() -> str:
     """Python 3.11 with Flask, gunicorn, FastAPI and uvicorn."""
     dockerfile = f"FROM {python_image()}\nRUN pip install --no-cache-dir flask gunicorn fastapi uvicorn\n"
     return _cached(WEB, lambda cache: cache.build(WEB, dockerfile))
+
+
+def web_image_with(packages: str) -> str:
+    """The web image with more packages, which are arguments of pip."""
+    tag = f"localhost/web:{zlib.crc32(packages.encode()):x}"
+    dockerfile = f"FROM {web_image()}\nRUN pip install --no-cache-dir {packages}\n"
+    return _cached(tag, lambda cache: cache.build(tag, dockerfile))
 
 
 def _cached(tag: str, make: Callable[[Engine], object]) -> str:

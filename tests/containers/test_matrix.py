@@ -11,14 +11,14 @@ import idunno
 from tests.cluster.harness import is_listening, until
 from tests.cluster.web.matrix.apps import APPS
 from tests.cluster.web.matrix.test_matrix import ROWS, own_server, responses, write
+from tests.containers.engine import web_image_with
 
 PACKAGES = ("flask", "gunicorn", "fastapi", "uvicorn", "bottle", "quart", "waitress", "django", "a2wsgi")
 
 
 @pytest.fixture(scope="module")
-def base(engine, web):
-    pins = " ".join(f"{name}=={version(name)}" for name in PACKAGES)
-    return engine.build("localhost/matrix", f"FROM {web}\nRUN pip install --no-cache-dir {pins}\n")
+def base():
+    return web_image_with(" ".join(f"{name}=={version(name)}" for name in PACKAGES))
 
 
 @pytest.fixture(autouse=True)

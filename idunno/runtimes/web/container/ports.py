@@ -118,7 +118,7 @@ class PortChoice:
         awaited = {one for one in self._named - {port} if answers.get(one) not in (Answer.OTHER, Answer.METRICS)}
         if port == self.variable and (port in self.exposed or not awaited):
             return 0.0
-        if self.earlier and port != self.variable:
+        if self.earlier and self.earlier not in RANDOM_PORTS and port != self.variable:
             return HOPELESS_S
         if not awaited and port in self._named:
             return 0.0
