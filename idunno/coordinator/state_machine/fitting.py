@@ -143,9 +143,7 @@ def _obstacle(roster: Roster, version: Version, away: list[NodeRecord]) -> str:
 
 def _why_no_container(roster: Roster, version: Version, nodes: list[NodeRecord]) -> str:
     if version.by_admin and not is_admins(roster, version):
-        return (
-            "the admin who deployed its image is revoked; deploy it again, or give it an owner with `idunno transfer`"
-        )
+        return "the admin who deployed its image is revoked; deploy it again, or run `idunno owner transfer`"
     names_by_reason: dict[str, list[str]] = {}
     for node in nodes:
         names_by_reason.setdefault(_container_refusal(roster, node, version), []).append(node.name)

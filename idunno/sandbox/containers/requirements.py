@@ -18,6 +18,7 @@ _ID_FILES: Final = (Path("/etc/subuid"), Path("/etc/subgid"))
 _CONTAINER_MARKS: Final = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")
 _SYS_ADMIN: Final = 1 << 21
 _FIXES: Final = {
+    "/proc/sys": "run the node directly on a machine, and without ProtectKernelTunables in its unit",
     "cgroup": "install runc, which also works with hybrid cgroups",
     "veth": "run `sudo modprobe veth`",
     "overlay": "put the node's directory on ext4, XFS or Btrfs, or install fuse-overlayfs",

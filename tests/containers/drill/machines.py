@@ -127,6 +127,8 @@ def systemd_machine(folder: Path) -> Iterator[Machine]:
         host.sudo("mount", "--mkdir", "-t", "tmpfs", "-o", "mode=755", "none", HOME)  # overlays do not nest
         # The kernel lets a user mount /proc only where a complete one exists, as on a real machine.
         host.sudo("mount", "--mkdir", "-t", "proc", "none", "/srv/proc")
+        for settings in ("/proc/sys/user", "/proc/sys/net"):  # an enclosure sets those of its own namespaces
+            host.sudo("mount", "--bind", f"/srv{settings}", settings)
         yield Machine(_child(_child(host.pid)), shared[FILES], has_systemd=True)
 
 
