@@ -52,6 +52,22 @@ class LocalImage(NamedTuple):
     has_tags: bool
 
 
+class BuiltImages:
+    """The images of one build. Podman leaves one for each earlier stage, and never removes it."""
+
+    def __init__(self, tag: str) -> None:
+        self.tag = tag  # a temporary one, for the result
+        self.stages: dict[str, str] = {}  # the id of each earlier stage's image, by its number
+        self._stage = ""
+
+    def read(self, line: str) -> None:
+        """Take a line of the build's output."""
+        if step := re.match(r"\[(\d\d?)/(\d\d?)\] STEP ", line):
+            self._stage = "" if step[1] == step[2] else step[1]
+        elif self._stage and (image := re.fullmatch(r"--> ([0-9a-f]{11,64})", line)):
+            self.stages[self._stage] = image[1]
+
+
 @dataclass(frozen=True, slots=True)
 class Engine:
     """An engine that answers. Its methods raise Unavailable at their deadline."""
@@ -73,16 +89,26 @@ class Engine:
         self._check(outcome, f"could not pull {reference}", "check the image's name, and that its registry answers")
 
     async def build(
-        self, arguments: Sequence[str], platform: str, deadline: Deadline, on_line: Callable[[str], None]
+        self,
+        built: BuiltImages,
+        arguments: Sequence[str],
+        platform: str,
+        deadline: Deadline,
+        on_line: Callable[[str], None],
     ) -> None:
         """Raises InvalidArgument."""
-        words = [self.name, "build", "--force-rm"]
+
+        def read(line: str) -> None:
+            built.read(line)
+            on_line(line)
+
+        words = [self.name, "build", "--force-rm", "--tag", built.tag]
         if self.name == PODMAN:
             words += ["--layers", "--format", "docker"]  # its default format ignores SHELL
         # With --platform, Podman asks a registry even for a base that it has.
         if self.name == DOCKER or platform != self.platform:
             words += ["--platform", platform]
-        outcome = await run_command([*words, *arguments], deadline, on_line, _DOCKER_VARIABLES)
+        outcome = await run_command([*words, *arguments], deadline, read, _DOCKER_VARIABLES)
         self._check(outcome, "could not build the image", "correct that, and run the command again")
 
     async def save(self, reference: str, archive: Path, deadline: Deadline) -> None:
@@ -91,23 +117,28 @@ class Engine:
         self._check(outcome, "could not export the image", f"check that it can write to {archive.parent.parent}")
 
     @asynccontextmanager
-    async def temporary_tag(self, project: str) -> AsyncIterator[str]:
-        """A tag for one build. Its image then replaces the project's former one, because an engine
-        deletes the cached steps of an image with its last tag."""
-        tag = f"{CACHE_REPOSITORY}:building-{uuid.uuid4().hex}"
+    async def building(self, project: str) -> AsyncIterator[BuiltImages]:
+        """The block of one build. Its images then replace the project's former ones, because an
+        engine deletes the cached steps of an image with its last tag."""
+        built = BuiltImages(f"{CACHE_REPOSITORY}:building-{uuid.uuid4().hex}")
+        lasting = f"{CACHE_REPOSITORY}:{re.sub(r'[^A-Za-z0-9_.-]', '_', project)[:120]}"
         try:
-            yield tag
+            yield built
         finally:
             with suppress(Unavailable):  # that must not hide the result of the build
-                await self._rename(tag, f"{CACHE_REPOSITORY}:{re.sub(r'[^A-Za-z0-9_.-]', '_', project)[:128]}")
+                if await self._keep(built.tag, lasting):
+                    await self._run("rmi", built.tag)
+                    for stage, image in reversed(built.stages.items()):
+                        await self._keep(image, f"{lasting}.stage{stage}")
 
-    async def _rename(self, tag: str, lasting: str) -> None:
-        former = await self.image(lasting)
-        if not (await self._run("tag", tag, lasting)).succeeded:  # nothing was built
-            return
-        await self._run("rmi", tag)
+    async def _keep(self, image: str, tag: str) -> bool:
+        """Move the tag, and remove an image that it alone has kept. False: there is no `image`."""
+        former = await self.image(tag)
+        if not (await self._run("tag", image, tag)).succeeded:
+            return False
         if former is not None and (now := await self.image(former.id)) is not None and not now.has_tags:
             await self._run("rmi", former.id)  # the engine refuses this for an image in use
+        return True
 
     async def _run(self, *arguments: str) -> Outcome:
         return await run_command([self.name, *arguments], Deadline(None, QUERY_S))

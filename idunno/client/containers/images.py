@@ -56,7 +56,7 @@ class ImageMaker:
         what = f"building the image with {engine.name}"
         if engine.platform != self._platform:
             what += f", for the workers' {self._platform}, which it emulates slowly"
-        async with engine.temporary_tag(f"{model}.{build.context.root.resolve().name}") as tag:
+        async with engine.building(f"{model}.{build.context.root.resolve().name}") as built:
             with (
                 self.progress.phase(what, build.masked) as on_line,
                 tempfile.TemporaryDirectory(dir=self.scratch) as inputs,
@@ -64,11 +64,11 @@ class ImageMaker:
                 fingerprint = await in_thread(build.digest)
                 arguments = await in_thread(build.prepare, Path(inputs))
                 try:
-                    await engine.build(["--tag", tag, *arguments], self._platform, self.deadline(SILENCE_S), on_line)
+                    await engine.build(built, arguments, self._platform, self.deadline(SILENCE_S), on_line)
                 except IdunnoError as error:
                     _explain(error, build, inputs)
                     raise
-            return MadeImage(await self._saved(engine, tag), fingerprint)
+            return MadeImage(await self._saved(engine, built.tag), fingerprint)
 
     async def _pulled(self, engine: Engine, reference: str) -> MadeImage:
         """As under `podman run`, an image on this machine wins. A pull would take away its tag."""

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.client.connection.base import Base
+from idunno.client.deploy.container_choice import NO_GPU, choose_container
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.signatures import check_reference
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
@@ -14,6 +15,7 @@ from idunno.features.canary.core import rules
 from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
+from idunno.models.hosted.needs import GPU
 from idunno.scheduler.api.canary import CanaryRule
 
 
@@ -37,6 +39,8 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
     provisions = await provisions_of(client, request.model, request.project, request.secrets, request.ports, config)
     if request.keep_owner:
         await client._check_upgraded(7, "keeping a model's owner")
+    if request.needs.device == GPU and await choose_container(client, request):  # before advice on adding GPUs
+        raise InvalidArgument(NO_GPU)
     await machines.check(client, request.model, request.needs)
     return Checked(rule, provisions)
 

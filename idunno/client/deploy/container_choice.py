@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
+from typing import Final
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.client.connection.base import Base
@@ -12,6 +13,8 @@ from idunno.client.deploy.request import DeployRequest
 from idunno.client.sources.provenance import Resolved
 from idunno.models.builds.places import implies_container
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
+
+NO_GPU: Final = "a container gets no GPU: deploy it with `--device cpu`"
 
 
 async def remembers_container(client: Base, model: str) -> bool:

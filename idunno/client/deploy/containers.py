@@ -15,7 +15,7 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.containers.images import ImageMaker
 from idunno.client.containers.progress import Progress
-from idunno.client.deploy.container_choice import remembered_note
+from idunno.client.deploy.container_choice import NO_GPU, remembered_note
 from idunno.client.deploy.env_files import secrets_set_by
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
@@ -45,7 +45,7 @@ def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[
         private[_identity(options.env_file)] = "--env-file"
     plan = plan_container(path, options, partial(_why_private, private, options.config))
     if stated_needs(plan, request).device == GPU:
-        raise InvalidArgument("a container gets no GPU: deploy it with `--device cpu`")
+        raise InvalidArgument(NO_GPU)
     return plan
 
 

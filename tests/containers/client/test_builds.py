@@ -67,6 +67,8 @@ def test_a_project_is_built_remembered_and_declared(cluster, client, call, engin
         client.deploy("built", Resolved(project, is_unattended=True))
     with pytest.raises(idunno.InvalidArgument, match="--no-container"):
         client.deploy("built", "example:echo")
+    with pytest.raises(idunno.InvalidArgument, match="a container gets no GPU"):
+        client.deploy("built", project, device="gpu")
     client.deploy("built", "example:echo", container=False)
     assert client.deploy("built", "example:echo").runtime == "python"
 
@@ -97,6 +99,16 @@ def test_modes_and_links_are_kept_and_a_copied_env_file_is_empty(client, call, p
     assert call("/seen").splitlines() == ["751 regular file", "777 symbolic link", "700 directory"]
 
 
+def test_earlier_stages_stay_cached_and_do_not_pile_up(client, call, engine, project):
+    dockerfile = f"{DOCKERFILE}FROM busybox\nCOPY --from=0 /www /www\n{SERVE}"
+    seen = []
+    for page in ("first", "second"):
+        client.deploy("built", write_files(project, {"Dockerfile": dockerfile, "index.html": page}), container=True)
+        assert call() == page
+        seen.append((call("/step"), len(engine.podman("images", "--all", "--quiet").split())))
+    assert seen[0] == seen[1]
+
+
 def test_an_interrupted_build_leaves_nothing(cluster, engine, project, scratch):
     def is_in_step():
         return subprocess.run(["pgrep", "-xf", "sleep 617"], capture_output=True).returncode == 0
@@ -112,7 +124,7 @@ def test_an_interrupted_build_leaves_nothing(cluster, engine, project, scratch):
 
 
 def test_an_upload_over_http_is_never_built(call, gateway):
-    body = {"parameters": {"file:Dockerfile": base64.b64encode(DOCKERFILE.encode()).decode()}}
+    body = {"parameters": {"file:1/Dockerfile": base64.b64encode(DOCKERFILE.encode()).decode()}}
     with pytest.raises(urllib.error.HTTPError) as refusal:
         call("/v2/repository/models/built/load", json.dumps(body).encode(), gateway)
     assert b"a node builds and pulls no images" in refusal.value.read()

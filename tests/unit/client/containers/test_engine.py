@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.client.connection.base import Deadline
-from idunno.client.containers.engine import Engine, find_engine
+from idunno.client.containers.engine import BuiltImages, Engine, find_engine
 from idunno.client.containers.processes import run_command
 from idunno.client.containers.progress import REMINDER_S, Progress
 from tests.containers.engine import write_files
@@ -44,7 +44,7 @@ async def test_the_first_engine_that_works_is_used_unless_one_is_chosen(install,
 async def test_a_failed_build_has_its_last_lines_without_passwords(install):
     install(podman='echo "$@"; echo https://me:hunter2@index/; printf "exec format error"; exit 1')
     with pytest.raises(InvalidArgument, match=r"(?s)--platform linux/amd64.*//\*\*\*@index.*qemu-user-static"):
-        await Engine("podman", "linux/arm64").build(["."], "linux/amd64", Deadline(60, 60), print)
+        await Engine("podman", "linux/arm64").build(BuiltImages("tag"), ["."], "linux/amd64", Deadline(60, 60), print)
 
 
 @pytest.mark.real_time
