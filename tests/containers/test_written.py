@@ -184,6 +184,16 @@ def test_each_installer_installs_its_lock(deploy: Deploy, engine: Engine, tmp_pa
     assert installed.keys() & {"idna", "iniconfig", tool} == {"idna"}
 
 
+@pytest.mark.parametrize("lock", ["uv.lock", "pylock.toml"])
+def test_the_app_of_a_workspace_gets_its_members(deploy: Deploy, engine: Engine, tmp_path: Path, lock: str) -> None:
+    root = '[tool.uv.workspace]\nmembers = ["libs/*"]\n[tool.uv.sources]\nown_helper = {workspace = true}\n'
+    members = library("own_helper", '"six"') | library("app", '"flask", "own_helper"') | library("unused")
+    write_files(tmp_path, members | {"pyproject.toml": root, "libs/app/app.py": flask(imports="own_helper, six")})
+    script = "pip install uv && uv export --package app --output-file pylock.toml"
+    engine.podman("run", "--rm", f"--volume={tmp_path}:/p", "--workdir=/p", "python:3.11-slim", "sh", "-c", script)
+    assert deploy({}, "--requirements", str(tmp_path / lock))() == "served"
+
+
 class _Index(SimpleHTTPRequestHandler):
     def do_GET(self) -> None:
         login = base64.b64encode(f"user:{PASSWORD}".encode()).decode()
@@ -240,8 +250,10 @@ def test_a_failed_install_fails_the_build_without_a_compiler(engine: Engine, ind
     assert "Setting up" not in str(failure.value)
 
 
-@pytest.mark.core
-def test_an_image_has_no_password_and_a_change_of_code_is_small(engine: Engine, index: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("other", [pytest.param("lib/a.py", marks=pytest.mark.core), "$odd[1].py"])
+def test_an_image_has_no_password_and_a_change_of_code_is_small(
+    engine: Engine, index: str, tmp_path: Path, other: str
+) -> None:
     def saved() -> dict[str, bytes]:
         """All but the base image."""
         path = engine.save(NAME, tmp_path / "image.tar")
@@ -254,6 +266,7 @@ def test_an_image_has_no_password_and_a_change_of_code_is_small(engine: Engine, 
     files: Files = {
         "app.py": "",
         "requirements.txt": f"--extra-index-url http://user:{PASSWORD}@{index}/private\nours\n",
+        other: "",
         "my weights.bin": os.urandom(2_000_000),
         **{f"static/{number}.png": os.urandom(50_000) for number in range(40)},
     }

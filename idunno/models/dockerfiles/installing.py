@@ -105,7 +105,8 @@ def _by_pip(project: Project, listing: Listing, done: Installation) -> list[str]
     command = shlex.join(["pip", "install", *(["--find-links", WHEELS] if WHEELS in copied else []), *words])
     if not listing.preferred:
         return [command]
-    project.notes.append(f"preferred, for its model files or older code: {', '.join(listing.preferred)}")
+    preferred = ", ".join(listing.preferred)
+    project.notes.append(f"for its model files or older code, it gets {preferred} if that resolves: a pin makes sure")
     binary = ",".join(dict.fromkeys(map(name_of, listing.preferred)))
     return [f"{{ {command} {shlex.join([f'--only-binary={binary}', *listing.preferred])} || {command}; }}"]
 

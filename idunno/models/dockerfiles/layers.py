@@ -26,8 +26,7 @@ def data_layers(sizes: Mapping[str, int], withheld: Collection[str] = ()) -> lis
     parts = Counter[str]()
     for name, size in sizes.items():
         if name not in withheld:
-            folders = [f"{one}/" for one in parents(name) if one not in mixed]
-            parts[folders[-1] if folders else name] += size + HEADER_BYTES
+            parts[_outermost(name, mixed)] += size + HEADER_BYTES
 
     rest, layers = parts.total(), dict[tuple[str, bool], list[str]]()
     movable = [name for name in parts if can_copy(name) and not name.endswith(".py")]
@@ -38,3 +37,14 @@ def data_layers(sizes: Mapping[str, int], withheld: Collection[str] = ()) -> lis
         layers.setdefault((name if is_alone else posixpath.dirname(name), is_alone), []).append(name)
         rest -= parts[name]
     return list(layers.values())
+
+
+def other_names(files: Collection[str], apart: Collection[str]) -> list[str]:
+    """The fewest files and folders that have all of `files` besides those in `apart`."""
+    opened = {one for name in apart for one in parents(name)}
+    return sorted({_outermost(name, opened) for name in files}.difference(apart))
+
+
+def _outermost(name: str, opened: Collection[str]) -> str:
+    """The highest folder above a file that is not opened, or else the file."""
+    return next((f"{one}/" for one in reversed(parents(name)) if one not in opened), name)

@@ -6,6 +6,7 @@ import posixpath
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +17,7 @@ from idunno.models.dockerfiles.pip_lists import PipList, line_of, missing_packag
 from idunno.models.dockerfiles.project import Project
 from idunno.models.dockerfiles.serving import Serving
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.releases import preferences_for
+from idunno.models.kinds.releases import preferences_for, saved_releases
 from idunno.models.packages.choosing import Survey, library_of, survey
 from idunno.models.packages.known_packages import OUTDATED
 from idunno.models.packages.own_package import PROJECT_FILES, own_package
@@ -91,6 +92,7 @@ def list_packages(project: Project, serving: Serving) -> Listing:
     if not listing.is_closed:
         with reading(found.chosen or folder.root):
             listing.preferred = list(dict.fromkeys(_preferred(listing, found)))
+    project.warnings.extend(_mismatches(listing, found))
     return listing
 
 
@@ -268,6 +270,16 @@ def _add_own_package(project: Project, serving: Serving, listing: Listing) -> No
     must_run = "ext_modules" in script or ("install_requires" in script and listing.file is None)
     if commands.intersection(serving.words) or (package.is_packaged and reads_metadata) or must_run:
         listing.pip.own[project.name_of(place)] = name_of(package.name)
+
+
+def _mismatches(listing: Listing, found: Survey) -> Iterator[str]:
+    """Another release may load a model file and predict differently."""
+    for release, names in saved_releases(found.models).items():
+        lines = [line for line in listing.packages if library_of(name_of(line)) == release.package]
+        pins = [pin[1] for line in lines if (pin := re.match(r"[^;=]*== *([\w.]+) *(;|$)", line))]
+        if pins and not any(fnmatchcase(one, release.version) for pin in pins for one in (pin, f"{pin}.0")):
+            saved = f"{release.package} {release.version} has saved {some_of(names)}"
+            yield f"{saved}, but {listing.file} has {pins[0]}: pin that release, or train the model again"
 
 
 def _preferred(listing: Listing, found: Survey) -> Iterator[str]:

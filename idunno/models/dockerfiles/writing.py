@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
@@ -15,7 +16,7 @@ from idunno.models.dockerfiles import libraries, syntax
 from idunno.models.dockerfiles.base_image import choose_python, system_packages
 from idunno.models.dockerfiles.index_access import INDEX, IndexAccess, index_access
 from idunno.models.dockerfiles.installing import installation, run_with_index
-from idunno.models.dockerfiles.layers import data_layers
+from idunno.models.dockerfiles.layers import data_layers, other_names
 from idunno.models.dockerfiles.listing import Listing, list_packages
 from idunno.models.dockerfiles.manifests import manifest_of
 from idunno.models.dockerfiles.project import Project
@@ -24,10 +25,13 @@ from idunno.models.dockerfiles.syntax import APP, in_app
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.packages.own_package import PROJECT_FILES
 from idunno.models.projects.commands import recipes_in
-from idunno.models.projects.folder import Folder, joined
+from idunno.models.projects.folder import Folder, joined, parents
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts import programs
 from idunno.models.starts.credentials import is_credential, redacted
+
+NAMED_MAX: Final = 50
+"""Of the files and folders of code that are copied by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,16 +77,17 @@ def _written(project: Project) -> WrittenDockerfile:
     withheld = [name for name in packages.withheld if name in project.context]
     layers = data_layers(project.context, withheld)
     apart = [*withheld, *(name for layer in layers for name in layer)]
+    code = _code_by_name(project, apart)
 
     lines = [
-        *_code_stage(base, apart),
+        *([] if code else _code_stage(base, apart)),
         f"FROM {base}",
         "ENV PYTHONUNBUFFERED=1 PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore",
         *_system_layer(system_packages(project, serving, listing), access),
         syntax.workdir(""),
         *packages.before,
         *(line for layer in layers for line in syntax.copy(layer)),
-        f"COPY --from=code {APP} ." if apart else "COPY . .",
+        *(code or [f"COPY --from=code {APP} ."]),
         *packages.after,
         *_start(project, serving, listing, access),
     ]
@@ -100,10 +105,25 @@ def _written(project: Project) -> WrittenDockerfile:
     )
 
 
-def _code_stage(base: str, apart: list[str]) -> list[str]:
-    """Only recent builders have `COPY --exclude`."""
+def _code_by_name(project: Project, apart: list[str]) -> list[str]:
+    """Copies all other files, since only recent builders have `COPY --exclude`. Empty if they are
+    too many, or COPY would misread a name or follow a link."""
     if not apart:
+        return ["COPY . ."]
+    names, folder = other_names(project.context, apart), project.folder
+    if len(names) > NAMED_MAX or any(not syntax.can_copy(one) or (folder.root / one).is_symlink() for one in names):
         return []
+    without_files = folder.folders - {one for name in project.context for one in parents(name)}
+    copied = tuple(one for one in (*names, *apart) if one.endswith("/"))
+    empty = sorted(in_app(one) for one in without_files if not one.startswith(copied))
+    if len(empty) > NAMED_MAX:
+        return []
+    made = [syntax.run([shlex.join(["mkdir", "-p", *empty])])] if empty else []
+    return [*made, *syntax.copy(names)]
+
+
+def _code_stage(base: str, apart: list[str]) -> list[str]:
+    """It works for any project, but each build copies the large files once more."""
     return [
         "# The project without its large files, which get their own layers, and without credentials.",
         f"FROM {base} AS code",

@@ -17,7 +17,7 @@ PROGRAMS: Final = "child processes"
 _SIGNS: Final = {
     OWN_SERVER: r"cannot be served as it is: (?!its web app \S+ is not valid)|(no|not a) model of a known kind"
     r"|has \d+ models|has no web app|is a BentoML project|starts its own server|has no run call that idunno knows",
-    PYTHON: r"the project declares Python| is for Python .*, but the worker has",
+    PYTHON: r"the project declares Python| is for Python .*, but the worker has| saved with \S+ \S+, but",
     NEWER_PYTHON: r"is not valid Python|SyntaxError",
     "system packages": r"system packages are not installed|the image \S+ is not used"
     r"|lib(GL|glib|gthread|gomp|sndfile)\S*: cannot open shared object",

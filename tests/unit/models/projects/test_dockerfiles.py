@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 import shlex
 import sys
 from pathlib import Path
@@ -154,6 +155,14 @@ def test_bad_input_is_refused(files: Files, options: dict[str, Any], why: str) -
         write(files, **options)
 
 
+def test_the_release_that_saved_a_model_is_preferred_and_another_pin_is_named() -> None:
+    model = pickle.dumps({"module": "sklearn.tree", "_sklearn_version": "1.7.2"})
+    files: Files = {"app.py": f"{FLASK}open('m.pkl')", "m.pkl": model, "requirements.txt": "scikit-learn"}
+    assert "scikit-learn==1.7.2" in write(files).text
+    assert write({"requirements.txt": "scikit-learn==1.7.2"}).warnings == []
+    assert "1.7.2 has saved m.pkl" in write({"requirements.txt": "scikit-learn==1.6.0"}).warnings[0]
+
+
 def test_a_command_stays_text() -> None:
     command = 'echo "$A" \\\nRUN id <<EOF'
     assert command_of(write(APP, command=command)) == command
@@ -178,7 +187,14 @@ def test_a_list_that_is_a_secret_changes_the_dockerfile_with_its_packages() -> N
     lists = [f"-i https://me:{word}@index.example\n{name}" for word, name in ["1a", "2a", "2b"]]
     first, second, third = (write(APP | {"requirements.txt": one}).text for one in lists)
     assert first == second != third
-    assert "rm -rf /app/requirements.txt" in first
+    assert [line for line in first.splitlines() if line.startswith("COPY")] == ["COPY app.py ./"]
+
+
+def test_code_is_copied_without_the_large_files() -> None:
+    Path("uploads").mkdir()
+    text = write({"app.py": FLASK, "a/m.py": "", "a/m.bin": bytes(10**6), "b/c/d.py": ""}).text
+    assert "COPY a/m.bin a/\nRUN mkdir -p /app/uploads\nCOPY a/m.py a/\nCOPY app.py ./\nCOPY b/ b/\nCMD" in text
+    assert "RUN rm -rf /app/a/m.bin\n" in write({"$odd[1].py": ""}).text
 
 
 def test_large_files_and_folders_get_a_bounded_number_of_layers() -> None:
