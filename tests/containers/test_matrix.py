@@ -10,7 +10,7 @@ import pytest
 import idunno
 from tests.cluster.harness import is_listening, until
 from tests.cluster.web.matrix.apps import APPS
-from tests.cluster.web.matrix.test_matrix import ROWS, own_server, responses, write
+from tests.cluster.web.matrix.servers import ROWS, own_server, responses, write
 from tests.containers.engine import web_image_with
 
 PACKAGES = ("flask", "gunicorn", "fastapi", "uvicorn", "bottle", "quart", "waitress", "django", "a2wsgi")

@@ -18,8 +18,8 @@ from idunno.models.hosted.web import SHUTDOWN_S, WSGI_THREADS, WebRequest
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
+from idunno.runtimes.web.common.running import RunningApp
 from idunno.runtimes.web.prefixes import PREFIX
-from idunno.runtimes.web.running import RunningApp
 
 ERROR_CHARACTERS_MAX: Final = 400
 _FAILURE: Final = b"Internal Server Error"

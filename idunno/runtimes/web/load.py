@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
+from idunno.runtimes.web.common.route import documented_fields, fetch, no_such_route, predictor_of
 from idunno.runtimes.web.host import Host
-from idunno.runtimes.web.route import documented_fields, fetch, no_such_route, predictor_of
 from idunno.runtimes.web.starting import start_app
 
 WRONG_HOST: Final = (400, 403, 404, 421)

@@ -11,7 +11,7 @@ from idunno.base.errors import ModelFailed
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.hosted.web import WebRequest
 from idunno.models.kinds.interface import RowsRejected
-from idunno.runtimes.web.route import fetch
+from idunno.runtimes.web.common.route import fetch
 from tests.integration.runner.web_apps import FASTAPI, FLASK
 from tests.integration.runner.web_apps import load as load
 from tests.support.frames import read_all

@@ -16,11 +16,11 @@ from idunno.models.hosted.web import SHUTDOWN_S, WebRequest
 from idunno.models.kinds.run_files import RunFiles
 from idunno.runner.interface.container import AppContainer
 from idunno.runner.interface.web import Receive, Send
+from idunno.runtimes.web.common.running import RunningApp
 from idunno.runtimes.web.container.connection import Address
 from idunno.runtimes.web.container.exchange import Exchange, Server
 from idunno.runtimes.web.container.headers import is_for_debugger
 from idunno.runtimes.web.container.pool import Pool
-from idunno.runtimes.web.running import RunningApp
 
 REQUESTS_AT_ONCE: Final = 900
 """A runner may have 1,024 open files, and jobs need some."""

@@ -16,11 +16,11 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import LOAD_S
 from idunno.runner.interface.container import AppContainer
+from idunno.runtimes.web.common.route import predictor_of
 from idunno.runtimes.web.container.app import ContainerApp
 from idunno.runtimes.web.container.ports import PortChoice, port_variable
 from idunno.runtimes.web.container.route_check import checked_fields, choose_name
 from idunno.runtimes.web.container.starting import Probe, Startup
-from idunno.runtimes.web.route import predictor_of
 
 REPORT_S: Final = 2.0
 """A start gives up this long before the worker would, which could not say why."""

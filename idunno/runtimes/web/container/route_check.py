@@ -1,7 +1,7 @@
 """Checks the declared route of a container's server, which may answer OPTIONS in any way.
 
 A route is refused only if the server has said that it lacks it, and a POST confirms that. No other
-server gets a made-up row: it may not survive one.
+server gets a synthetic row: it may not survive one.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import re
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
-from idunno.runtimes.web.responses import Response
-from idunno.runtimes.web.route import documented_fields, fetch, no_such_route
-from idunno.runtimes.web.running import RunningApp
+from idunno.runtimes.web.common.responses import Response
+from idunno.runtimes.web.common.route import documented_fields, fetch, no_such_route
+from idunno.runtimes.web.common.running import RunningApp
 
 ASK_S: Final = 5.0
 WRONG_HOST: Final = (400, 403, 421)

@@ -1,30 +1,17 @@
 """An app answers as under its own command, or `deploy` names the difference."""
 
-import os
-import signal
-import subprocess
-import sys
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-
 import pandas as pd
 import pytest
 import requests
 
 import idunno
-from tests.cluster.harness import Cluster, free_ports, is_listening, until
+from tests.cluster.harness import Cluster, is_listening, until
 from tests.cluster.web.matrix.apps import APPS, FASTAPI, FLASK, QUEUED, RUN, main, script
+from tests.cluster.web.matrix.servers import PYTHON, ROWS, own_server, responses, write
 
 pytestmark = pytest.mark.cluster
 
-CLIENTS, ROWS = 8, 48
 IN_DEFAULT_RUN = ("weights-in-main", "one-thread", "guards")
-PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
-DECLARATIONS = {
-    "Procfile": "web: {}\n",
-    "start.sh": "#!/bin/sh\nset -e\n{}\n",
-    "Dockerfile": f"FROM python:{PYTHON}-slim\nWORKDIR /app\nCOPY . .\nRUN pip install -r requirements.txt\nCMD {{}}\n",
-}
 
 
 @pytest.fixture(scope="module")
@@ -32,39 +19,6 @@ def cluster():
     with Cluster(1) as cluster, idunno.connect(str(cluster.directory)) as client:
         cluster.client, cluster.web = client, f"http://{cluster.json('members')[0]['http']}/web"
         yield cluster
-
-
-def write(app, folder):
-    declared = {app.declared_in: DECLARATIONS[app.declared_in].format(app.command)} if app.declared_in else {}
-    for name, text in {"requirements.txt": "", **app.files, **declared}.items():  # it has the node's packages
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
-    return folder
-
-
-@contextmanager
-def own_server(app, folder):
-    port = free_ports(1)
-    env = {"PORT": str(port), "HOME": str(folder), "PATH": f"{os.path.dirname(sys.executable)}:{os.defpath}"}
-    with subprocess.Popen(["sh", "-c", app.command], cwd=folder, env=env, start_new_session=True) as server:
-        try:
-            yield port
-        finally:
-            os.killpg(server.pid, signal.SIGKILL)
-
-
-def responses(base, paths):
-    """Links to the app itself are compared without its address."""
-
-    def post(x):
-        return requests.post(f"{base}/predict", json={"x": x}, timeout=60).json()["y"]
-
-    def get(path):
-        response = requests.get(base + path, timeout=60)
-        return path, response.status_code, response.text.replace(base, "")
-
-    with ThreadPoolExecutor(CLIENTS) as clients:
-        return list(clients.map(post, range(ROWS))), list(clients.map(get, paths))
 
 
 @pytest.mark.parametrize(

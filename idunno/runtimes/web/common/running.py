@@ -1,4 +1,4 @@
-"""What apps in the sandbox and in containers have in common."""
+"""The base of an app whose event loop runs in another thread."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import WebRequest
 from idunno.runner.interface.web import WebApp
-from idunno.runtimes.web.responses import collect
+from idunno.runtimes.web.common.responses import collect
 
 T = TypeVar("T")
 

@@ -16,8 +16,8 @@ from idunno.models.hosted.web import NO_ROUTE, WebRequest, path_and_query
 from idunno.models.kinds.interface import RowsRejected
 from idunno.runner.adapters.built_in import BuiltInPredictor
 from idunno.runtimes.common import openapi
-from idunno.runtimes.web.responses import Response, collect
-from idunno.runtimes.web.running import RunningApp
+from idunno.runtimes.web.common.responses import Response, collect
+from idunno.runtimes.web.common.running import RunningApp
 
 ROWS_AT_ONCE: Final = 8
 """So that an app which waits for a database is kept busy, and its pool has room for requests."""

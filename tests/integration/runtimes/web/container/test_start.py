@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.runtimes.web.route import fetch
+from idunno.runtimes.web.common.route import fetch
 
 FLASK = """
 import flask, sys

@@ -9,9 +9,9 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import WebRequest
+from idunno.runtimes.web.common.responses import collect
+from idunno.runtimes.web.common.route import fetch
 from idunno.runtimes.web.container import pool
-from idunno.runtimes.web.responses import collect
-from idunno.runtimes.web.route import fetch
 
 OK = "HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + "Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n"

@@ -1,0 +1,1 @@
+"""What apps in the sandbox and in containers share."""
