@@ -14,10 +14,10 @@ from idunno.base.text import some_of
 from idunno.models.images.config import ImageConfig, damaged, decode, hex_of
 from idunno.models.images.tar_files import HOW_TO_SAVE, Contents
 
+BLOBS: Final = "blobs/sha256/"
 OCI_INDEX: Final = "index.json"
 DOCKER_MANIFEST: Final = "manifest.json"
-OCI_CONFIG: Final = "application/vnd.oci.image.config.v1+json"
-CONFIG_TYPES: Final = (OCI_CONFIG, "application/vnd.docker.container.image.v1+json")
+CONFIG_TYPES: Final = ("application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json")
 MANIFESTS_MAX: Final = 256
 """An official image has about 20: one for each platform, and their attestations."""
 
@@ -36,7 +36,7 @@ class _Descriptor(msgspec.Struct, rename="camel"):
 
     @property
     def name(self) -> str:
-        return f"blobs/sha256/{hex_of(self.digest)}"
+        return BLOBS + hex_of(self.digest)
 
 
 class _OciDocument(msgspec.Struct):
@@ -61,7 +61,8 @@ def digest_in(name: str) -> str:
 def choose_image(contents: Contents, architecture: str) -> Listed:
     """The only image, or of several platforms the one for Linux on this architecture. Raises
     InvalidArgument."""
-    listed = list(_oci_images(contents)) or list(_docker_images(contents))
+    # Docker's manifest has only one platform of an image, and its index may lack untagged images.
+    listed = [*_docker_images(contents), *_oci_images(contents)]
     if not listed:
         raise InvalidArgument(f"the file has no manifest, so it is truncated or no saved image: {HOW_TO_SAVE}")
     # Docker lists all platforms, but saves the layers only of those that it has pulled.
@@ -103,7 +104,8 @@ def _docker_images(contents: Contents) -> Iterator[Listed]:
         entries = decode(contents.document(DOCKER_MANIFEST), list[_DockerEntry], DOCKER_MANIFEST)
         _check_count(len(entries))
         for entry in entries:
-            yield _listed(contents, entry.config, entry.layers or [])
+            if contents.find(entry.config):  # else it is a platform that was not pulled
+                yield _listed(contents, entry.config, entry.layers or [])
 
 
 def _check_count(count: int) -> None:
@@ -114,7 +116,10 @@ def _check_count(count: int) -> None:
 def _listed(contents: Contents, config_name: str, layers: list[str]) -> Listed:
     content = _verified(contents, config_name)
     config = decode(content, ImageConfig, "its configuration")
-    if len(config.layers()) != len(layers):
+    uncompressed = [BLOBS + digest for digest in config.layers()]
+    if all(map(contents.find, uncompressed)):  # Docker 25.0.0 lists them in a random order
+        return Listed(content, config, uncompressed)
+    if len(uncompressed) != len(layers):
         raise damaged("its manifest and its configuration list different layers")
     return Listed(content, config, layers)
 

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import gzip
+import json
 import lzma
 import os
 import random
@@ -32,6 +33,23 @@ def oci(*images: list[bytes], compress: Callable[[bytes], bytes] = bytes) -> byt
     return archive.saved(*(archive.image(layers, compress) for layers in images))
 
 
+def docker_manifest(*images: list[bytes]) -> bytes:
+    entries = [
+        {"Config": f"blobs/sha256/{sha(config_of(layers))}", "Layers": [f"blobs/sha256/{sha(one)}" for one in layers]}
+        for layers in images
+    ]
+    return json.dumps(entries).encode()
+
+
+def docker_25(indexed: list[bytes], *untagged: list[bytes]) -> bytes:
+    """An archive of LAYERS with both manifests. `indexed`: the layers that OCI's lists."""
+    archive = OciArchive()
+    for layers in (LAYERS, *untagged):
+        archive.image(layers)
+    archive.members["manifest.json"] = docker_manifest(LAYERS, *untagged)
+    return archive.saved(archive.image(indexed, rootfs=json.loads(config_of(LAYERS))["rootfs"]))
+
+
 def containerd() -> bytes:
     """A nested index with an attestation, and with platforms that were not pulled."""
     archive = OciArchive()
@@ -39,6 +57,7 @@ def containerd() -> bytes:
     absent = OciArchive().image([BASE], architecture="s390x")
     without_layers = archive.image([b"x"], architecture="riscv64")
     del archive.members[f"blobs/sha256/{sha(b'x')}"]
+    archive.members["manifest.json"] = docker_manifest([b"not pulled"])
     return archive.saved(archive.index(absent, attestation, without_layers, archive.image(LAYERS, gzip.compress)))
 
 
@@ -57,6 +76,8 @@ LAYOUTS = {
     "gzipped": gzip.compress(DOCKER),
     "packed again": tar_of({f"./{name}": content for name, content in docker_members(LAYERS).items()}),
     "empty index": tar_of(docker_members(LAYERS) | {"index.json": b'{"manifests": null}'}),
+    "docker 25": docker_25(LAYERS),
+    "docker 25.0.0": docker_25([CODE, BASE]),
     "oci": oci(LAYERS),
     "two tags": oci(LAYERS, LAYERS),
     "gzip": oci(LAYERS, compress=gzip.compress),
@@ -117,6 +138,7 @@ REFUSED = {
     "link to outside": (tar_of(docker_members([BASE]) | {f"{0:064}/layer.tar": "../../saved"}), "is missing"),
     "wrong JSON": (tar_of({"manifest.json": b'{"name": "an extension"}'}), "manifest.json"),
     "two images": (oci([BASE], [CODE]), "2 images"),
+    "a second image without a tag": (docker_25(LAYERS, [CODE]), "2 images"),
     "no layers": (oci([]), "0 layers"),
     "many layers": (oci([BASE] * 129), "129 layers, but must have 1 to 128"),
     "many manifests": (endless_indexes(), "more than 256 manifests"),
