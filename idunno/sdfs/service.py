@@ -32,6 +32,7 @@ from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.schema.commands import AbortPut, BeginPut, CommitPut, DeleteFile, PutSmall
 from idunno.coordinator.state_machine.schema.effects import BlocksFreed, Effect
+from idunno.coordinator.state_machine.schema.names import PRIVATE_SINCE
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, VersionRecord
 from idunno.coordinator.state_machine.schema.results import FileGone, PutDone, PutOpen
 from idunno.coordinator.state_machine.state.roster import Roster
@@ -106,7 +107,7 @@ class FileService:
         registrar.register(PUT_SMALL, self.put_small)
         registrar.register(ABORT, self.abort)
         registrar.register(DELETE, self.delete)
-        registrar.register(REUSE, partial(reuse, self._coordinator))
+        registrar.register(REUSE, partial(reuse, self._coordinator, self._where))
         self._views.register(registrar)
         self.leading.register(registrar)
         self.orders.register(registrar)
@@ -154,7 +155,7 @@ class FileService:
         machine = await self._coordinator.read(5.0)
         if permissions.may_read_block(block, user, machine):
             return
-        if user.role is Role.READER and block not in machine.references:  # a small content, or a deleted file's
+        if user.role is Role.READER and machine.roster.machine_version < PRIVATE_SINCE:
             return
         # A client reads its own blocks back when a commit needs more copies of them. That is
         # allowed when the user sent the block through this node, or when no file has it: then

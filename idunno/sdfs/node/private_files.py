@@ -23,14 +23,16 @@ from idunno.coordinator.state_machine.schema.names import (
     model_of,
     private_directory,
 )
+from idunno.coordinator.state_machine.schema.records import VersionRecord
 from idunno.coordinator.state_machine.state.registry_checks import MODEL_FILES_MAX
 from idunno.sdfs.core.api import Reuse, Reused, StoreRow
+from idunno.sdfs.node.block_finder import Where
 from idunno.wire.calls import Call, left_s
 
 NAMES_SLICE: Final = 200
 
 
-async def reuse(coordinator: Coordination, call: Call[Reuse]) -> Reused:
+async def reuse(coordinator: Coordination, where: Where, call: Call[Reuse]) -> Reused:
     names = call.request.names
     if len(names) > MODEL_FILES_MAX:
         raise InvalidArgument(f"{len(names):,} files are too many to reuse at once: name at most {MODEL_FILES_MAX:,}")
@@ -39,11 +41,18 @@ async def reuse(coordinator: Coordination, call: Call[Reuse]) -> Reused:
     sources = await _uploads_of(machine, call.actor.name, {basename(name) for name in names})
     made = []
     for name in names:
-        if source := sources.get(basename(name)):
-            with suppress(NotFound):  # it was removed just now, so the client sends the content
+        source = sources.get(basename(name))
+        with suppress(NotFound):  # it was removed just now, so the client sends the content
+            if source and await _has_copies(where, machine.namespace.latest(source), left_s(call)):
                 done, _ = await coordinator.propose(LinkFile(name, source), actor=call.actor, timeout_s=left_s(call))
                 made.append(StoreRow(name, done.version, done.size))
     return Reused(made)
+
+
+async def _has_copies(where: Where, file: VersionRecord, timeout_s: float) -> bool:
+    """Blocks are lost with their nodes, or by a restore without files. A put brings them back."""
+    holders, _ = await where.known([block.block for block in file.blocks], timeout_s)
+    return all(holders.values())
 
 
 async def _uploads_of(machine: ClusterStateMachine, user: str, base_names: Set[str]) -> dict[str, str]:

@@ -134,3 +134,31 @@ async def test_a_cluster_that_cannot_keep_files_private_refuses_before_the_uploa
         world.apply(c.RaiseVersion(8), ADMIN)
         with pytest.raises(Conflict, match="idunno upgrade"):
             await reuse(world, LAYER)
+
+
+async def test_a_layer_whose_blocks_are_lost_is_not_reused() -> None:
+    async with World(6) as world:
+        world.apply(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
+        await world.put(CONTENT, LAYER, system=True)
+        holders = world.durable(block_id(CONTENT))
+        for node in holders:
+            world.set_presence(node.id, "failed")
+        assert await reuse(world, SECOND) == []
+
+
+@pytest.mark.parametrize("size", [500, 50_000])
+async def test_a_removed_layer_stays_private_until_its_blocks_are_swept(size: int) -> None:
+    async with uploaded(content_of(size)) as world:
+        blocks = world.machine.namespace.latest(LAYER).blocks
+        deploy(world, "app", LAYER)
+        world.apply(c.Undeploy("app"), ALICE)
+        for actor in (BOB, READER):
+            with pytest.raises(PermissionDenied):
+                await world.client(actor).fetch(blocks, appending_to(bytearray()), what="a layer")
+
+
+async def test_below_version_9_a_reader_reads_every_block() -> None:
+    async with World(1) as world:
+        world.apply(c.RaiseVersion(8), ADMIN)
+        await world.put(CONTENT, LAYER, system=True)
+        assert await read(world.client(READER), LAYER) == CONTENT
