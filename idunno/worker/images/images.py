@@ -26,8 +26,8 @@ from idunno.worker.images.versions import VersionImage, fetch_layer, read_image
 
 log = logging.getLogger("idunno.worker")
 
-COPIES: Final = 3
-"""Of a new layer during a load: ours, Podman's temporary one, and its unpacked files."""
+PODMAN_COPIES: Final = 2
+"""Of a layer during a load: a temporary one, and its unpacked files."""
 SWEEP_PAUSE_S: Final = 1.0
 RETRY_S: Final = 10.0
 READ_S: Final = 30.0
@@ -120,7 +120,9 @@ class Images:
             )
 
     def _needed_bytes(self, image: VersionImage) -> int:
-        return COPIES * sum(layer.size for layer in self._store.missing(image)) + DISK_RESERVE
+        fetched = sum(layer.size for layer in self._store.missing(image))
+        unpacked = sum(layer.size for layer in self._store.to_unpack(image))
+        return fetched + PODMAN_COPIES * unpacked + DISK_RESERVE
 
     async def _fetch_missing(self, image: VersionImage, on_step: Callable[[str], None]) -> None:
         layout, missing = self._store.layout, self._store.missing(image)

@@ -45,6 +45,13 @@ class ImageStore:
         present = {layer for layers in self.loaded.values() for layer in layers}
         return [layer for layer in image.files if layer not in present]
 
+    def to_unpack(self, image: VersionImage) -> list[StoredLayer]:
+        """Podman shares a layer only between images that have the same layers below it."""
+        for shared in range(len(image.layers), 0, -1):
+            if any(layers[:shared] == image.layers[:shared] for layers in self.loaded.values()):
+                return image.layers[shared:]
+        return image.layers
+
     async def free_bytes(self) -> int:
         return (await in_thread(shutil.disk_usage, self.folder.parent)).free
 

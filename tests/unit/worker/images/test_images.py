@@ -132,3 +132,13 @@ async def test_a_load_that_fills_the_disk_is_ended_and_removed(worker: Worker, p
         await worker.load(VERSION)
     await worker.images.sweep()
     assert (podman.ids, list(worker.folder.iterdir())) == (set(), [])
+
+
+async def test_a_known_layer_above_a_new_one_needs_room_again(worker: Worker, podman: FakePodman) -> None:
+    weights = bytes(10**6)
+    async with worker.held(version_of(BASE, weights)):
+        podman.capacity = 1
+        with pytest.raises(NoRoom, match="needs 1,074 MB"):
+            await worker.load(version_of(BASE, weights, CODE))
+        with pytest.raises(NoRoom, match="needs 1,076 MB"):
+            await worker.load(version_of(BASE, CODE, weights))
