@@ -1,11 +1,11 @@
-# Deploys of a large image on three nodes: how much each of our processes grows at the first one,
-# and the bytes and the time of those that follow a change of code.
+# Deploys of a large image on three nodes: the bytes and the time of those that follow a change of
+# code, and how much each of our processes grows at the first one.
 #
-# python -m bench.container_images [MEGABYTES ...]: by default 1,000 and 3,000. It needs what
-# `scripts/test --containers` needs, and 15 times the image's size on the disk. The engine builds
-# and exports first, and these times are shown apart. A deploy's time includes the start of the
-# command and of the app, which is BusyBox's httpd. The baselines are a plain `podman load` of the
-# same archive, and the memory after a deploy of a tiny image.
+# python -m bench.container_images [MEGABYTES [MEGABYTES]]: the image of each part, by default 1,000
+# and 3,000. It needs what `scripts/test --containers` needs, and 23 GB of disk: 15 times the first
+# image, and then 7 times the second. A deploy's time includes the start of the command and of the
+# app, which is BusyBox's httpd, but not the build and the export. The baselines are a plain
+# `podman load` of the same archive, and the memory after a deploy of a tiny image.
 from __future__ import annotations
 
 import os
@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -69,8 +69,8 @@ def note_peaks(pid, peaks_mb, kind="node"):
                 note_peaks(child, peaks_mb, "")
 
 
-def deploy(cluster, model, archive):
-    words = [sys.executable, "-c", MEASURED, "deploy", model, f"image:{archive}", "--workers", "2"]
+def deploy(cluster, archive, workers):
+    words = [sys.executable, "-c", MEASURED, "deploy", "app", f"image:{archive}", "--workers", str(workers)]
     nodes, peaks_mb = [cluster.pid(name) for name in cluster.names()], {}
     os.sync()  # or the workers' sync would wait for the engine's files
     began = time.monotonic()
@@ -88,11 +88,14 @@ def deploy(cluster, model, archive):
     return Deployed(time.monotonic() - began, sent, {"client": peak_kb / 1000, **peaks_mb})
 
 
-def write_project(project, megabytes):
-    (project / "Dockerfile").write_text(DOCKERFILE.format(base=busybox_image()))
-    with (project / "weights").open("wb") as weights:
-        for _ in range(megabytes):
-            weights.write(os.urandom(10**6))
+@contextmanager
+def new_project(megabytes):
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "Dockerfile").write_text(DOCKERFILE.format(base=busybox_image()))
+        with Path(folder, "weights").open("wb") as weights:
+            for _ in range(megabytes):
+                weights.write(os.urandom(10**6))
+        yield Path(folder)
 
 
 def change_and_export(engine, project, archive):
@@ -103,38 +106,48 @@ def change_and_export(engine, project, archive):
     return f"build {build_s:.1f} s, export {timed(engine.save, 'large', archive):.1f} s"
 
 
-def new_engine(stack):
+@contextmanager
+def new_engine():
     engine = Engine(Path(tempfile.mkdtemp(prefix="idunno-engine-")))
-    stack.callback(engine.remove)
-    return engine
+    try:
+        yield engine
+    finally:
+        engine.remove()
 
 
-def measure(megabytes, stack):
-    project = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    engine, plain, cluster = new_engine(stack), new_engine(stack), stack.enter_context(Cluster(3))
-    archive = engine.folder / "saved.tar"
-    write_project(project, 0)
-    change_and_export(engine, project, archive)
-    tiny = deploy(cluster, "tiny", archive)
-    print(f"an image of {megabytes:,} MB (a tiny one is deployed in {tiny.seconds:.1f} s)")
-
-    write_project(project, megabytes)
-    for change in range(CHANGES + 1):
-        engine_times = change_and_export(engine, project, archive)
-        load_s = timed(plain.podman, "load", "--quiet", "--input", archive)
-        done = deploy(cluster, "large", archive)
-        print(
-            f"  {'changed code' if change else 'first deploy'}: {done.seconds:.1f} s, "
-            f"{done.sent_bytes / 1e6:,.3f} MB sent ({engine_times}, podman load {load_s:.1f} s)"
-        )
-        for kind, peak_mb in () if change else done.peaks_mb.items():
-            print(f"    {kind}: at most {peak_mb:.0f} MB, {peak_mb - tiny.peaks_mb.get(kind, 0):+.0f} MB")
+def measure_changes(megabytes, archive):
+    print(f"an image of {megabytes:,} MB on two workers")
+    with new_project(megabytes) as project, new_engine() as engine, new_engine() as plain, Cluster(3) as cluster:
+        for change in range(CHANGES + 1):
+            engine_times = change_and_export(engine, project, archive)
+            load_s = timed(plain.podman, "load", "--quiet", "--input", archive)
+            done = deploy(cluster, archive, workers=2)
+            print(
+                f"  {'changed code' if change else 'first deploy'}: {done.seconds:.1f} s, "
+                f"{done.sent_bytes / 1e6:,.3f} MB sent ({engine_times}, podman load {load_s:.1f} s)"
+            )
 
 
-def main(*sizes):
-    for megabytes in sizes or (1_000, 3_000):
-        with ExitStack() as stack:
-            measure(megabytes, stack)
+def deploy_once(cluster, megabytes, archive):
+    """The project and the engine's store go first, to save disk space."""
+    with new_project(megabytes) as project, new_engine() as engine:
+        change_and_export(engine, project, archive)
+    return deploy(cluster, archive, workers=1)
+
+
+def measure_memory(megabytes, archive):
+    with Cluster(3) as cluster:
+        tiny, large = deploy_once(cluster, 0, archive), deploy_once(cluster, megabytes, archive)
+    print(f"an image of {megabytes:,} MB on one worker: {large.seconds:.1f} s (a tiny one: {tiny.seconds:.1f} s)")
+    for kind, peak_mb in large.peaks_mb.items():
+        print(f"  {kind}: at most {peak_mb:.0f} MB, {peak_mb - tiny.peaks_mb.get(kind, 0):+.0f} MB")
+
+
+def main(changed_mb=1_000, largest_mb=None):
+    with tempfile.TemporaryDirectory() as folder:
+        archive = Path(folder, "saved.tar")
+        measure_changes(changed_mb, archive)
+        measure_memory(largest_mb or 3 * changed_mb, archive)
 
 
 if __name__ == "__main__":
