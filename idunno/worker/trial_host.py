@@ -4,6 +4,8 @@
 # Rule 2: Machines differ in size, so a lack of memory or disk counts as a failure only if this node
 #         has failed as a worker of the version.
 # Rule 3: Of an app with one process only the packages are tried: a load would be a second process.
+# Rule 4: A container is tried only after it has failed here. Else each node would fetch and keep
+#         every image, though one needs nothing of the node but Podman, which has its own check.
 from __future__ import annotations
 
 import logging
@@ -27,6 +29,8 @@ class TrialHost(ModelHost):
     async def run(self, call: Call, *, was_worker: bool, must_load: bool) -> None:
         """`call` gets its process, if it loads one. `must_load`: even if the load is known to work.
         Raises IdunnoError if the version cannot be set up."""
+        if self.assignment.needs.container and not was_worker:
+            return
         try:
             await self._try(call, was_worker=was_worker, must_load=must_load)
         except IdunnoError as error:

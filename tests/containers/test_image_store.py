@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,14 +21,14 @@ BASE, OLD, NEW = layer("base"), layer("old"), layer("new")
 
 @pytest.fixture
 def worker(tmp_path: Path) -> Iterator[Worker]:
-    if os.geteuid() != 0:
-        pytest.skip("only root can look into the store")
     yield Worker(tmp_path, Podman(tmp_path))
     remove_all(tmp_path)
 
 
 def unpacked(directory: Path) -> list[str]:
-    return sorted(path.name for path in Path(Podman(directory).images).glob("overlay/*/diff/*"))
+    as_owner = ["podman", "unshare"] if os.geteuid() != 0 else []
+    find = ["find", Podman(directory).images, "-path", "*/overlay/*/diff/*", "-printf", "%f\\n"]
+    return sorted(subprocess.check_output([*as_owner, *find], text=True, timeout=60).split())
 
 
 async def test_only_missing_layers_are_fetched_and_unused_ones_go(worker: Worker, tmp_path: Path) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import io
 import os
+import urllib.error
 import urllib.request
 
+import fsspec
 import pytest
 
 import idunno
@@ -74,3 +76,58 @@ def test_a_restored_cluster_serves_the_image(engine, tmp_path):
         new.command("restore", backup)
         new.up()
         assert until(lambda: page_at(f"http://{address}/web/kept/"), "the app") == "old"
+
+
+def test_a_deploy_after_a_restore_without_files_sends_the_layers_again(engine, tmp_path):
+    backup, image = str(tmp_path / "backup"), saved(engine, tmp_path, "new")
+    with Cluster(1) as old:
+        old.command("deploy", "lost", image)
+        old.command("snapshot", backup)
+    with Cluster(1) as new:
+        new.down()
+        new.command("restore", backup)
+        new.up()
+        assert new.json("deploy", "lost", image)["state"] == "deployed"
+
+
+def test_a_restarted_node_fetches_no_image_of_other_workers(engine, tmp_path):
+    with Cluster(3) as own:
+        own.command("deploy", "elsewhere", saved(engine, tmp_path, "far"), "--workers", "1")
+        (records,) = own.directory.glob("*/image-records")
+        other = next(name for name in own.names() if name not in (records.parent.name, own.scheduler()))
+        own.kill(other)
+        own.start_node(other)
+        own.command("status", "--check", "--wait", "30", where=str(own.directory / other))
+        assert list(own.directory.glob("*/image-records")) == [records]
+
+
+def test_no_other_interface_gives_the_image_away(cluster, gateway, engine, tmp_path, monkeypatch):
+    with idunno.connect(cluster.directory) as client, log_in(cluster, "onlooker") as onlooker:
+        client.deploy("closed", saved(engine, tmp_path, "own"))
+        assert "only its owners and admins" in onlooker.export(models=tmp_path / "others")
+        assert not list(tmp_path.glob("others/*/image.tar"))
+        client.export(models=tmp_path / "own")
+        assert (tmp_path / "own/closed-1/image.tar").stat().st_mode & 0o777 == 0o600
+
+        key = cluster.json("token", "new", "--http", "downloader")["token"]
+        download = urllib.request.Request(f"{gateway}/api/v1/models/closed:1", None, {"Authorization": f"Bearer {key}"})
+        with pytest.raises(urllib.error.HTTPError) as refusal:
+            urllib.request.urlopen(download, timeout=30)
+        with refusal.value as response:
+            assert b"idunno export" in response.read()
+
+        monkeypatch.setenv("IDUNNO_HOME", str(cluster.directory / "home-onlooker"))
+        files = fsspec.filesystem("idunno", where=f"127.0.0.1:{cluster.port}", skip_instance_cache=True)
+        assert files.find(".idunno/models/closed/private") == []
+        for row in client.ls(".idunno/models/closed/private/"):
+            with pytest.raises((PermissionError, FileNotFoundError)):
+                files.cat_file(row.name)
+        client.undeploy("closed")
+
+
+def test_a_container_does_not_run_on_executors(cluster, engine, tmp_path):
+    cluster.command("deploy", "remote", saved(engine, tmp_path, "job"), "--route", "/predict")
+    with idunno.connect(cluster.directory) as client:
+        with pytest.raises(InvalidArgument, match="runs in a container"):
+            client.predictor("remote", local=True, trust=True)
+        client.undeploy("remote")

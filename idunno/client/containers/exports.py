@@ -25,7 +25,7 @@ async def export_image(client: Base, stored: StoredModel, image: str, archive: P
     layers = decode(config, ImageConfig, "its configuration").layers()
     manifest = [{"Config": f"{image}.json", "RepoTags": [], "Layers": [f"{digest}.tar" for digest in layers]}]
     archive.parent.mkdir(parents=True, exist_ok=True)
-    async with replacing_aside(archive) as tar:
+    async with replacing_aside(archive, private=True) as tar:
         for name, content in ((f"{image}.json", config), ("manifest.json", json.dumps(manifest).encode())):
             await in_thread(tar.write, _header(name, len(content)) + content + _padding(len(content)))
         for digest in dict.fromkeys(layers):

@@ -56,10 +56,10 @@ def replacing(path: Path, *, private: bool = False) -> Iterator[IO[bytes]]:
 
 
 @contextlib.asynccontextmanager
-async def replacing_aside(path: Path) -> AsyncIterator[IO[bytes]]:
+async def replacing_aside(path: Path, *, private: bool = False) -> AsyncIterator[IO[bytes]]:
     """Like `replacing`, for asyncio programs. The loop goes on while the device syncs, so that many
     files can sync at once."""
-    place = _Place(path)
+    place = _Place(path, private=private)
     try:
         with naming(path):
             yield place.file

@@ -11,10 +11,15 @@ import threading
 import pytest
 
 from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.last_lines import LastLines
+from idunno.models.hosted.needs import Needs
+from idunno.models.images.paths import layer_path
 from idunno.models.requirements import FIT, read_requirements, with_preferences
 from idunno.models.requirements.pip_settings import pip_settings
+from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.environments.environments import Environments
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
@@ -155,6 +160,14 @@ async def test_a_wheel_that_needs_an_address_is_refused(tmp_path):
     files = [store.file("requirements.txt", b"top"), store.file(f"wheels/{path.name}", path.read_bytes())]
     with pytest.raises(ModelFailed, match="by URL"):
         await installed(worker(tmp_path, store), files)
+
+
+@pytest.mark.parametrize(("kind", "architecture"), [("web", ""), ("python", "amd64")])
+async def test_only_a_web_app_that_requires_containers_gets_its_image(tmp_path, kind, architecture):
+    environments = Environments(Sandboxes(str(tmp_path)), Store(), None, bytes_max=0, images=pytest.fail)
+    files = [ModelFile(layer_path("0"), ".idunno/models/m/private/r/0", 1, 0, ())]
+    with pytest.raises(Unresolvable, match="only a web app that requires containers"):
+        environments.image(Assignment("m", 1, kind, files, needs=Needs(container=architecture)), files)
 
 
 async def test_a_worker_without_a_sandbox_takes_only_the_code_of_admins(tmp_path):
