@@ -12,8 +12,11 @@ import pytest
 
 import idunno
 from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.models.images.archive import layer_pieces, opened, read_archive
+from idunno.models.images.config import LAYERS_MAX
 from tests.cluster.harness import Cluster, free_ports, until
 from tests.cluster.users import log_in
+from tests.support.samples.saved_images import OciArchive, tar_of
 
 DOCKERFILE = 'FROM busybox\nCOPY index.html /www/\nCMD ["httpd", "-f", "-p", "8000", "-h", "/www"]\n'
 
@@ -131,3 +134,17 @@ def test_a_container_does_not_run_on_executors(cluster, engine, tmp_path):
         with pytest.raises(InvalidArgument, match="runs in a container"):
             client.predictor("remote", local=True, trust=True)
         client.undeploy("remote")
+
+
+def test_an_image_with_the_most_layers_runs(cluster, gateway, engine, busybox, tmp_path):
+    base = read_archive(engine.save(busybox, tmp_path / "base.tar"))
+    with opened(base.path) as tar:
+        layers = [b"".join(layer_pieces(tar, layer)) for layer in base.layers]
+    layers += [tar_of({"index.html": b"%d" % number}) for number in range(len(layers), LAYERS_MAX)]
+    archive = OciArchive()
+    image = archive.image(layers, config={"Cmd": ["httpd", "-f", "-p", "8000"]})
+    (tmp_path / "deep.tar").write_bytes(archive.saved(image))
+    with idunno.connect(cluster.directory) as client:
+        client.deploy("deep", f"image:{tmp_path}/deep.tar", workers=1)
+        assert page_at(f"{gateway}/web/deep/") == str(LAYERS_MAX - 1)
+        client.undeploy("deep")

@@ -13,6 +13,7 @@ from idunno.sandbox.child.container import KILLED
 from idunno.sandbox.containers import network
 from idunno.sandbox.containers.configuration import Storage
 from idunno.sandbox.containers.enclosure import HOME, IMAGES, Enclosure, Mount
+from idunno.sandbox.containers.layer_links import link_layers
 from idunno.sandbox.containers.users import Users
 
 NAME: Final = "app"
@@ -47,7 +48,9 @@ def enclosure_for(users: Users, scratch: str, images: str = "") -> Enclosure:
     layer = Mount(scratch, f"{_ROOT}/overlay", is_writable=True)
     if not images:
         return Enclosure(users, [layer], Storage(_ROOT))
-    return Enclosure(users, [layer, Mount(images, IMAGES)], Storage(_ROOT, read_only=(IMAGES,)))
+    enclosure = Enclosure(users, [layer, Mount(images, IMAGES)], Storage(_ROOT, read_only=(IMAGES,)))
+    link_layers(enclosure, _ROOT)
+    return enclosure
 
 
 def run_options(
