@@ -62,6 +62,7 @@ class Engine:
         (folder / "registries.conf").write_text("unqualified-search-registries = []\n" + "".join(blocked))
         (folder / "storage.conf").write_text(
             f'[storage]\ndriver = "overlay"\ngraphroot = "{folder}/store"\nrunroot = "{folder}/run"\n'
+            f'rootless_storage_path = "{folder}/store"\n'
             f"[storage.options]\nadditionalimagestores = {json.dumps(shared)}\n"
             '[storage.options.overlay]\nskip_mount_home = "true"\n'
         )

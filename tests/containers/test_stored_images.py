@@ -104,8 +104,10 @@ def test_a_restarted_node_fetches_no_image_of_other_workers(engine, tmp_path):
         assert list(own.directory.glob("*/image-records")) == [records]
 
 
-def test_no_other_interface_gives_the_image_away(cluster, gateway, engine, tmp_path, monkeypatch):
-    with idunno.connect(cluster.directory) as client, log_in(cluster, "onlooker") as onlooker:
+def test_no_other_interface_gives_the_image_away(engine, tmp_path, monkeypatch):
+    cluster, mlbuffet = Cluster(1), f"127.0.0.1:{free_ports(1)}"
+    cluster.configure("n1", http=[f"127.0.0.1:{free_ports(1)}", f"mlbuffet@{mlbuffet}"])
+    with cluster, idunno.connect(cluster.directory) as client, log_in(cluster, "onlooker") as onlooker:
         client.deploy("closed", saved(engine, tmp_path, "own"))
         assert "only its owners and admins" in onlooker.export(models=tmp_path / "others")
         assert not list(tmp_path.glob("others/*/image.tar"))
@@ -113,7 +115,9 @@ def test_no_other_interface_gives_the_image_away(cluster, gateway, engine, tmp_p
         assert (tmp_path / "own/closed-1/image.tar").stat().st_mode & 0o777 == 0o600
 
         key = cluster.json("token", "new", "--http", "downloader")["token"]
-        download = urllib.request.Request(f"{gateway}/api/v1/models/closed:1", None, {"Authorization": f"Bearer {key}"})
+        download = urllib.request.Request(
+            f"http://{mlbuffet}/api/v1/models/closed:1", None, {"Authorization": f"Bearer {key}"}
+        )
         with pytest.raises(urllib.error.HTTPError) as refusal:
             urllib.request.urlopen(download, timeout=30)
         with refusal.value as response:
@@ -125,7 +129,6 @@ def test_no_other_interface_gives_the_image_away(cluster, gateway, engine, tmp_p
         for row in client.ls(".idunno/models/closed/private/"):
             with pytest.raises((PermissionError, FileNotFoundError)):
                 files.cat_file(row.name)
-        client.undeploy("closed")
 
 
 def test_a_container_does_not_run_on_executors(cluster, engine, tmp_path):
