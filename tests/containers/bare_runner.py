@@ -1,7 +1,11 @@
-"""A runner that only runs a shell script in its container, and exits with the script's status."""
+"""A runner that only runs a script or command in its container, and exits with its status.
+
+SIGTERM makes it stop the container.
+"""
 
 import json
 import os
+import signal
 import sys
 
 from idunno.sandbox.child import container
@@ -10,5 +14,9 @@ from idunno.sandbox.child import container
 def main():
     script, variables, own_ports = json.loads(sys.stdin.readline())
     app = container.current()
-    app.start(variables, ["sh", "-c", script], own_ports)
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    app.start(variables, ["sh", "-c", script] if isinstance(script, str) else script, own_ports)
+    while app.wait(0) is None:
+        if signal.sigtimedwait([signal.SIGTERM], 0.02):
+            app.stop(1000)
     os._exit(app.wait())

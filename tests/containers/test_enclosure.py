@@ -1,6 +1,7 @@
 """What a container can reach and use, among servers and files that the test sets up."""
 
 import asyncio
+import fcntl
 import json
 import os
 import shlex
@@ -8,7 +9,9 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import asynccontextmanager, suppress
+import tarfile
+import tempfile
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -18,12 +21,16 @@ from idunno.sandbox.containers.podman import FOLDER, GIVEN, Podman, remove_all
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
 from tests.cluster.harness import until
+from tests.containers.engine import program
 from tests.integration.sandbox import servers
 
 pytestmark = pytest.mark.core
 
 MB = 10**6
 READY = "echo ready; sleep 1000"
+UNMAPPED_SEGMENTS = """c = ctypes.CDLL(None); c.shmat.restype = ctypes.c_void_p
+for _ in range(25):
+    c.shmdt(ctypes.c_void_p(ctypes.memset(c.shmat(c.shmget(0, 10**7, 0o600), None, 0), 1, 10**7)))"""
 
 
 class Node:
@@ -46,17 +53,18 @@ class Node:
             return (await box.pipes.stderr.read()).decode()
 
 
+async def node_with(image, folder, engine):
+    with tempfile.TemporaryDirectory() as given:
+        os.chmod(given, 0o755)
+        engine.save(image, Path(given, "image.tar")).chmod(0o644)
+        loaded = await Podman(folder).run(["pull", "-q", f"docker-archive:{GIVEN}/image.tar"], given, timeout_s=300)
+    return Node(folder, loaded.strip())
+
+
 @pytest.fixture(scope="module")
 def node(tmp_path_factory, engine, python311):
-    folder, given = tmp_path_factory.mktemp("node"), tmp_path_factory.mktemp("given")
-    archive = engine.save(python311, given / "image.tar")
-    given.chmod(0o755)
-    archive.chmod(0o644)
-    image = asyncio.run(
-        Podman(folder).run(["pull", "-q", f"docker-archive:{GIVEN}/image.tar"], str(given), timeout_s=300)
-    )
-    archive.unlink()
-    yield Node(folder, image.strip())
+    folder = tmp_path_factory.mktemp("node")
+    yield asyncio.run(node_with(python311, folder, engine))
     remove_all(folder)
     assert not (folder / FOLDER).exists()
 
@@ -188,11 +196,12 @@ async def test_variables_arrive_unchanged_and_reach_no_file_or_command_line(node
         "A": f" '{secret}' # é=$B ",
         "PEM": f"-\r\n{secret}\n",
         "LONG": secret * 5000,
+        "server.max-size": "1",
         "EMPTY": "",
         "HOME": "/x",
     }
     script = python(f"print(json.dumps({{name: os.environ[name] for name in {list(variables)}}})); time.sleep(1000)")
-    async with node.running(script, variables) as box:
+    async with node.running(shlex.split(script), variables) as box:
         line = await box.pipes.stderr.readexactly(len(json.dumps(variables)))
         assert json.loads(line) == variables
         assert secret not in str(tree_of(box.transport.get_pid()))
@@ -222,6 +231,8 @@ async def test_nothing_outlives_a_killed_part(node, victim):
     [
         ("os.fork(); os.fork(); x = b'x' * 60_000_000", "model_memory"),
         ("for _ in range(25): os.write(ctypes.CDLL(None).memfd_create(b'x', 0), bytes(10**7))", "model_memory"),
+        (UNMAPPED_SEGMENTS, "model_memory"),
+        ("open('/dev/shm/x', 'wb').write(bytes(60_000_000)); x = b'x' * 145_000_000", "model_memory"),
         ("open('/x', 'wb').write(bytes(40_000_000))", "sandbox_disk"),
         ("f = open('/x', 'wb'); os.unlink('/x'); f.write(bytes(40_000_000))", "sandbox_disk"),
         ("for _ in range(2100): threading.Thread(target=time.sleep, args=[1000]).start()", "threads"),
@@ -245,6 +256,84 @@ async def test_shared_memory_counts_once_and_cpu_time_of_ended_children_counts(n
         assert file.read().cpu_s >= 0.25
         assert not box.kill_reason
         assert [change.path for change in file.read_changes()] == ["/a.db"]
+
+
+async def test_a_mapped_memory_file_counts_once(node):
+    code = (
+        "import mmap; f = ctypes.CDLL(None).memfd_create(b'x', 0); os.ftruncate(f, 10**8); m = mmap.mmap(f, 0)\n"
+        "for _ in range(100): m.write(bytes(10**6))\n"
+        "os.system('date > /a.db'); time.sleep(1000)"
+    )
+    async with node.running(python(code)) as box:
+        file = box.container.usage
+        await asyncio.to_thread(until, lambda: file.read().stored_bytes and file.read_changes(), "its files")
+        await asyncio.to_thread(until, lambda: 100 * MB < file.read().memory_bytes < 150 * MB, "its memory")
+
+
+@pytest.mark.parametrize(
+    ("script", "status"),
+    [
+        ("exec " + python("print('ready'); time.sleep(1000)"), 137),
+        ("sh -c 'trap \"exit 5\" TERM; echo ready; sleep 1000 & wait'; exit $?", 5),
+        ("trap 'exit 6' TERM; echo ready; sleep 1000 & wait", 6),
+        ("exec " + python("from signal import *; pthread_sigmask(SIG_BLOCK, [15]); print('ready'); sigwait([15])"), 0),
+    ],
+    ids=["no handler", "behind a shell", "a handler", "as tini"],
+)
+async def test_a_stop_reaches_the_server(node, script, status):
+    async with node.running(script) as box:
+        assert await stopped(box) == status
+
+
+async def stopped(box):
+    await box.pipes.stderr.readuntil(b"ready\n")
+    box.transport.terminate()
+    assert await box.pipes.stderr.read() == b""
+    await box.exited()
+    return box.transport.get_returncode()
+
+
+async def test_an_images_user_volumes_owners_and_stop_signal(node, tmp_path):
+    with tarfile.open(tmp_path / "files.tar", "w") as files:
+        files.add(program("busybox"), "bin/sh", filter=lambda entry: setattr(entry, "uid", 1_000_660_000) or entry)
+    changes = ["USER 1001", "VOLUME /var/data", "VOLUME /bin", "STOPSIGNAL SIGQUIT"]
+    tmp_path.chmod(0o755)
+    (tmp_path / "files.tar").chmod(0o644)
+    arguments = ["import", "-q", *(f"--change={change}" for change in changes), f"{GIVEN}/files.tar"]
+    image = await Podman(node.folder).run(arguments, str(tmp_path))
+    script = "set -e; : > /var/data/x; test ! -w /bin; trap 'exit 7' QUIT; echo ready; sleep 1000 & wait"
+    async with Node(node.folder, image.strip()).running(script) as box:
+        assert await stopped(box) == 7
+
+
+async def test_it_can_free_a_files_space_but_not_reserve_any(node):
+    script = "date > /x; fallocate --punch-hole -l 4096 /x && echo done 0; fallocate -l 8192 /x && echo done 1"
+    assert done_in(await node.output(script)) == [0]
+
+
+async def test_a_missing_program_is_named(node):
+    output = await node.output(["gunicron"])
+    assert "conmon" not in output
+    assert "gunicron" in output.rpartition("the container did not start: ")[2]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can open them")
+async def test_it_starts_while_the_load_of_an_image_holds_the_locks(node):
+    with ExitStack() as held:
+        for lock in (node.folder / FOLDER).glob("images/overlay-*/*.lock"):
+            fcntl.lockf(held.enter_context(lock.open("r+")), fcntl.LOCK_EX)
+        assert await node.output("echo ready") == "ready\n"
+
+
+async def test_a_server_that_is_down_is_logged_once(node):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        script = attempts(*[f"socket.create_connection(('localhost', {port})).recv(1)"] * 20)
+        assert (
+            await node.output(script, ports=(port,))
+            == f"idunno: a connection to port {port} failed: Connection refused\n"
+        )
 
 
 if __name__ == "__main__":

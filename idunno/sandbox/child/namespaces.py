@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import ctypes
 import os
-from typing import Final
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
 
 # From <linux/sched.h> and <linux/mount.h>.
 MOUNTS: Final = 0x20000
 NETWORK: Final = 0x40000000
 _BIND, _RECURSIVE, _SLAVE = 0x1000, 0x4000, 0x80000
 _SET_ATTRIBUTES, _READ_ONLY, _CURRENT_FOLDER = 442, 1, -100
+
+T = TypeVar("T")
 
 
 def create(kind: int) -> None:
@@ -21,6 +25,13 @@ def create(kind: int) -> None:
 def enter(descriptor: int) -> None:
     """Move this thread into a namespace. For one of users, it must be the only thread."""
     _call("setns", descriptor, 0)
+
+
+def within(descriptor: int, work: Callable[[], T]) -> T:
+    """Do the work in a namespace. It gets a new thread, since only root could return from there."""
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(enter, descriptor).result()
+        return thread.submit(work).result()
 
 
 def keep_mounts_private() -> None:

@@ -90,7 +90,8 @@ def container_program(machine: str) -> bytes:
             _return(_ERROR | errno.ENOSYS),
         ),
         ("syslog 103 116", _return(_DENY)),
-        ("fallocate 285 47", _return(_ERROR | errno.EOPNOTSUPP)),
+        # It could fill the disk between two measurements. Mode 3 frees space, as a JVM does.
+        ("fallocate 285 47", _only(1, (3,), otherwise=_ERROR | errno.EOPNOTSUPP) + _return(_ALLOW)),
     ]
     return _assembled(machine, rules)
 

@@ -37,7 +37,7 @@ def _trial(users: Users, scratch: str) -> None:
         enclosure.podman("import", "--quiet", "-", "localhost/empty", given=_EMPTY_TAR)
         options = creation.run_options(enclosure, {}, ["/bin/true"], has_ports=False)
         programs = [f"--volume={folder}:{folder}:ro" for folder in _PROGRAMS if os.path.isdir(folder)]
-        enclosure.podman("run", *options, *programs, "localhost/empty")
+        enclosure.podman("run", "--detach", *options, *programs, "localhost/empty")
         if status := creation.exit_status(enclosure):
             raise OSError(f"a test container ended with exit status {status}")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -35,9 +36,13 @@ rootless_storage_path = "{root}"
 runroot = "{home}/run"
 [storage.options]
 additionalimagestores = {read_only}
+[storage.options.overlay]
+ignore_chown_errors = "true"  # root gets a file whose owner is beyond the subordinate ids
 """
 _POLICY: Final = '{"default": [{"type": "insecureAcceptAnything"}]}'
 """Images come only from the cluster's store, and have no signatures there."""
+_RUNTIME_ERROR: Final = re.compile(r"runc create failed: (?:unable to start container process: )?(.+)")
+_MOUNT_DETAILS: Final = re.compile(r' to \S+, mount_data="[^"]*"')
 
 
 class Storage(NamedTuple):
@@ -86,5 +91,7 @@ def find_program(name: str) -> str | None:
 
 def error_in(output: bytes) -> str:
     """The cause of a failure, without the progress and warnings before it."""
-    text = output.decode(errors="replace").rpartition("Error: ")[2]
-    return " ".join(text.split())[-ERROR_CHARACTERS_MAX:] or "it was ended"
+    text = _MOUNT_DETAILS.sub("", output.decode(errors="replace"))
+    of_runtime = _RUNTIME_ERROR.search(text)  # Podman then only says that it got no response
+    cause = of_runtime[1] if of_runtime else text.rpartition("Error: ")[2]
+    return " ".join(cause.split())[-ERROR_CHARACTERS_MAX:] or "it was ended"

@@ -3,32 +3,39 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 import resource
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from idunno.sandbox.child.container import KILLED
 from idunno.sandbox.containers import network
-from idunno.sandbox.containers.configuration import Storage
+from idunno.sandbox.containers.configuration import Storage, error_in
 from idunno.sandbox.containers.enclosure import HOME, IMAGES, Enclosure, Mount
 from idunno.sandbox.containers.layer_links import link_layers
 from idunno.sandbox.containers.users import Users
 
-NAME: Final = "app"
+NAME: Final = "idunno-own-container"
 TASKS_MAX: Final = 4_096
 """The kernel's limit on processes and threads. The node acts earlier, with a better message."""
 LINE_BYTES_MAX: Final = 60_000
 """Podman refuses longer lines in a file of variables."""
 POLL_S: Final = 0.02
 _MONITOR_PID: Final = f"{HOME}/conmon.pid"
+_EMPTY: Final = f"{HOME}/empty"
+_FIRST_PID: Final = f"{HOME}/first.pid"
+_VARIABLE_NAME: Final = re.compile(r"[\w.-]+")
+_UNMAPPED_USER: Final = re.compile(r"(setup user|set[ug]id|setgroups).*(invalid argument|unmapped)")
 _ROOT: Final = f"{HOME}/storage"
 _OPTIONS: Final = (
     f"--name={NAME}",
-    "--detach",
     "--log-driver=passthrough",
     f"--conmon-pidfile={_MONITOR_PID}",
+    f"--pidfile={_FIRST_PID}",
     "--pull=never",
     "--network=ns:/proc/1/ns/net",  # the enclosure's
     f"--hostname={network.HOST_NAME}",
@@ -41,6 +48,13 @@ _OPTIONS: Final = (
     "--oom-score-adj=1000",
     "--ulimit=core=0:0",  # a core file would have the secrets
 )
+
+
+class ImageSettings(NamedTuple):
+    """What the supervisor needs of an image's configuration."""
+
+    volumes: Sequence[str] = ()
+    has_stop_signal: bool = False
 
 
 def enclosure_for(users: Users, scratch: str, images: str = "") -> Enclosure:
@@ -56,16 +70,55 @@ def enclosure_for(users: Users, scratch: str, images: str = "") -> Enclosure:
 def run_options(
     enclosure: Enclosure, variables: Mapping[str, str], command: Sequence[str], *, has_ports: bool
 ) -> list[str]:
-    """The options of `podman run`. Writes the files that they name. Raises OSError."""
+    """The options of `podman create`. Writes the files that they name. Raises OSError."""
     tasks = resource.getrlimit(resource.RLIMIT_NPROC)[1]
     tasks = TASKS_MAX if tasks == resource.RLIM_INFINITY else min(tasks, TASKS_MAX)
     options = [*_OPTIONS, f"--ulimit=nproc={tasks}:{tasks}", *_variable_options(enclosure, variables)]
     for name, text in network.name_files(has_ports=has_ports).items():
         enclosure.write(f"{HOME}/{name}", text)
         options.append(f"--volume={HOME}/{name}:/etc/{name}")
+    if os.path.isdir("/sys/fs/cgroup/memory"):  # with cgroups v1, it would get a tmpfs without a limit
+        options.append("--security-opt=mask=/sys/fs/cgroup")
     if command:
         options.append(f"--entrypoint={json.dumps(list(command))}")
     return options
+
+
+def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
+    settings = json.loads(enclosure.podman("image", "inspect", "--format={{json .Config}}", "--", image))
+    return ImageSettings(list(settings.get("Volumes") or ()), settings.get("StopSignal", "SIGTERM") != "SIGTERM")
+
+
+def make_folders(enclosure: Enclosure, folders: Sequence[str]) -> None:
+    """Add those that the created container lacks. They belong to its user. Raises OSError."""
+    enclosure.path(_EMPTY).mkdir()
+    os.chown(enclosure.path(_EMPTY), enclosure.users.root_id, enclosure.users.root_id)
+    for folder in folders:
+        _make_folder(enclosure, Path("/", folder))
+
+
+def _make_folder(enclosure: Enclosure, folder: Path) -> None:
+    """Podman resolves the image's links, but creates no parents."""
+    copy = ("cp", f"{_EMPTY}/.", f"{NAME}:{folder}")
+    try:
+        enclosure.podman(*copy)
+    except OSError:
+        if not folder.parent.name:
+            raise
+        _make_folder(enclosure, folder.parent)
+        enclosure.podman(*copy)
+
+
+def why_not_started(output: bytes) -> str:
+    error = error_in(output)
+    if _UNMAPPED_USER.search(error):
+        return f"its USER has an id that this node cannot map: use one below 65536 ({error})"
+    return error
+
+
+def first_process(enclosure: Enclosure) -> Path:
+    """The folder in /proc of the started container's process 1."""
+    return enclosure.path(f"/proc/{int(enclosure.path(_FIRST_PID).read_text())}")
 
 
 def exit_status(enclosure: Enclosure) -> int:
@@ -83,7 +136,7 @@ def _variable_options(enclosure: Enclosure, variables: Mapping[str, str]) -> lis
     """Every user could read values in Podman's arguments, and it would obey its own environment."""
     lines, options = [], [f"--env-file={HOME}/variables"]
     for number, (name, value) in enumerate(variables.items()):
-        if not name.isidentifier():
+        if not _VARIABLE_NAME.fullmatch(name):
             raise OSError(f"{name[:80]!r} cannot be the name of a variable")
         if value.isprintable() and len(value.encode()) < LINE_BYTES_MAX:
             lines.append(f"{name}={value}\n")

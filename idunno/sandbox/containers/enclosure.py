@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -127,3 +128,13 @@ def _mount(root_id: int, mounts: Sequence[Mount], storage: configuration.Storage
         os.chown(path, root_id, root_id)
     for source, mount in zip(sources, mounts, strict=True):
         namespaces.bind(f"/proc/self/fd/{source}", mount.target, is_writable=mount.is_writable)
+    for store in storage.read_only:
+        _hide_locks(Path(store))
+
+
+def _hide_locks(store: Path) -> None:
+    """The load of another image holds them while it unpacks a layer, which can take minutes. A
+    reader needs none: the lists are replaced atomically, and an image in use is never removed."""
+    for lock in store.glob("overlay-*/*.lock"):
+        copy = shutil.copyfile(lock, f"{HOME}/{lock.name}")
+        namespaces.bind(copy, str(lock), is_writable=False)

@@ -9,10 +9,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import BinaryIO, Final, TypeVar
 
 from idunno.models.hosted.changed_files import is_data
+from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
+from idunno.sandbox.containers.stopping import ENDED
 
 INTERVAL_S: Final = 0.1
 FILES_INTERVAL_S: Final = 0.5
@@ -25,20 +27,20 @@ ENTRY_BYTES: Final = 4 * 1024
 """Charged for each file besides its content, so that the disk limit also bounds their number."""
 _RESIDENT: Final = (b"RssAnon", b"RssShmem", b"VmSwap")
 _PROPORTIONAL: Final = (b"Pss_Anon", b"Pss_Shmem", b"SwapPss")
-_ENDING: Final = (FileNotFoundError, ProcessLookupError)
 
 T = TypeVar("T")
 
 
 class Meter:
-    """The writer of a container's UsageFile. `processes`: the /proc of its enclosure. `scratch`:
-    the folder with the container's own layer."""
+    """The writer of a container's UsageFile. `first`: its process 1 in the enclosure's /proc.
+    `scratch`: the folder with its own layer."""
 
-    def __init__(self, processes: Path, scratch: str, file: UsageFile) -> None:
-        self._processes, self._scratch, self._file = processes, Path(scratch), file
+    def __init__(self, first: Path, scratch: str, file: UsageFile) -> None:
+        self._first, self._processes, self._scratch, self._file = first, first.parent, Path(scratch), file
+        self._segments = _open_segments(first)
         self._cpu_ticks = self._last_ticks = 0
         self._stored_bytes = self._memory_file_bytes = 0
-        self._shared_bytes = self._resident_then = 0
+        self._shared_bytes = self._mapped_bytes = self._resident_then = 0
         self._shared_due_s = 0.0
 
     def watch_processes(self) -> None:
@@ -52,31 +54,51 @@ class Meter:
             self._cpu_ticks += max(0, ticks - self._last_ticks)  # a process may take its time along
             self._last_ticks = ticks
             cpu_s = self._cpu_ticks / os.sysconf("SC_CLK_TCK")
-            self._file.write(Usage(cpu_s, memory + self._memory_file_bytes, threads, self._stored_bytes))
+            unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
+            self._file.write(Usage(cpu_s, memory + unmapped, threads, self._stored_bytes))
             time.sleep(INTERVAL_S)
 
     def watch_files(self) -> None:
-        """Never returns."""
+        """Never returns. The pause has a maximum only while the container works."""
         while True:
-            before_s = time.thread_time()
+            before_s, ticks = time.thread_time(), self._cpu_ticks
             self._measure_files()
             pause_s = (time.thread_time() - before_s) * PAUSE_FACTOR
+            due_s = time.monotonic() + pause_s
             time.sleep(min(FILES_PAUSE_MAX_S, max(FILES_INTERVAL_S, pause_s)))
+            while ticks == self._cpu_ticks and time.monotonic() < due_s:
+                time.sleep(FILES_INTERVAL_S)
 
     def _memory_bytes(self) -> int:
         """Pages that forked workers share count once."""
-        resident = sum(self._of_each(lambda process: _bytes_in(process, "status", _RESIDENT)))
+        resident = sum(self._of_each(_resident_bytes))
         if abs(resident - self._resident_then) > GROWTH_BYTES or time.monotonic() > self._shared_due_s:
             before_s = time.thread_time()
-            proportional = sum(self._of_each(lambda process: _bytes_in(process, "smaps_rollup", _PROPORTIONAL)))
-            self._shared_bytes, self._resident_then = max(0, resident - proportional), resident
+            shares = self._of_each(_shared_and_mapped)  # a process that is missing here counts in full
+            self._shared_bytes = sum(shared for shared, _ in shares)
+            self._mapped_bytes = sum(mapped for _, mapped in shares)
+            self._resident_then = resident
             self._shared_due_s = time.monotonic() + max(1.0, (time.thread_time() - before_s) * PAUSE_FACTOR)
         return max(0, resident - self._shared_bytes)
 
+    def _segment_bytes(self) -> int:
+        """Its System V and POSIX shared memory, which stays when no process maps it."""
+        size = 0
+        if self._segments is not None:
+            self._segments.seek(0)
+            for row in self._segments.read().splitlines()[1:]:
+                *_, resident, swapped = row.split()
+                size += int(resident) + int(swapped)
+        with suppress(OSError):  # it has ended
+            found = os.statvfs(self._first / "root/dev/shm")
+            size += (found.f_blocks - found.f_bfree) * found.f_frsize
+        return size
+
     def _measure_files(self) -> None:
         unlinked = {key: size for files in self._of_each(_unlinked_files) for key, size in files.items()}
-        self._memory_file_bytes = sum(size for (is_memory, _), size in unlinked.items() if is_memory)
-        stored = sum(unlinked.values()) - self._memory_file_bytes
+        in_memory = sum(size for (is_memory, _), size in unlinked.items() if is_memory)
+        self._memory_file_bytes = in_memory + self._segment_bytes()
+        stored = sum(unlinked.values()) - in_memory
         latest = [Change(0, "")] * CHANGES_MAX
         for path, found in self._written():
             stored += found.st_blocks * 512 + ENTRY_BYTES
@@ -97,7 +119,7 @@ class Meter:
         results = []
         for name in os.listdir(self._processes):
             if name.isdigit():
-                with suppress(*_ENDING, PermissionError):  # the last one during an exec or exit
+                with suppress(*ENDED, PermissionError):  # the last one during an exec or exit
                     results.append(measure(f"{self._processes}/{name}"))
         return results
 
@@ -113,9 +135,30 @@ def _ticks_and_threads(process: str) -> tuple[int, int]:
     return sum(map(int, fields[11:15])), int(fields[17])
 
 
-def _bytes_in(process: str, table: str, names: tuple[bytes, ...]) -> int:
+def _open_segments(process: Path) -> BinaryIO | None:
+    """The table of its System V shared memory; None if it has ended, or the kernel has none."""
+    with suppress(*ENDED, PermissionError), open(process / "ns/ipc", "rb") as namespace:
+        return namespaces.within(namespace.fileno(), lambda: Path("/proc/sysvipc/shm").open("rb", buffering=0))
+    return None
+
+
+def _resident_bytes(process: str) -> int:
+    return _bytes_in(_rows(process, "status"), _RESIDENT)
+
+
+def _shared_and_mapped(process: str) -> tuple[int, int]:
+    """Its resident bytes that other processes account for, and its part of mapped memory files."""
+    resident, rows = _resident_bytes(process), _rows(process, "smaps_rollup")
+    return max(0, resident - _bytes_in(rows, _PROPORTIONAL)), _bytes_in(rows, (b"Pss_Shmem",))
+
+
+def _rows(process: str, table: str) -> list[bytes]:
     with open(f"{_living_thread(process)}/{table}", "rb") as file:
-        return 1024 * sum(int(line.split()[1]) for line in file if line.startswith(names))
+        return file.readlines()
+
+
+def _bytes_in(rows: list[bytes], names: tuple[bytes, ...]) -> int:
+    return 1024 * sum(int(row.split()[1]) for row in rows if row.startswith(names))
 
 
 def _living_thread(process: str) -> str:
@@ -129,9 +172,9 @@ def _unlinked_files(process: str) -> dict[tuple[bool, int], int]:
     """The size of each open file without a name, by whether it is in memory, and its inode."""
     sizes, descriptors = {}, f"{_living_thread(process)}/fd"
     for descriptor in os.listdir(descriptors):
-        with suppress(*_ENDING):
+        with suppress(*ENDED):
             name = os.readlink(f"{descriptors}/{descriptor}")
-            if name.endswith(" (deleted)"):
+            if name.endswith(" (deleted)") and not name.startswith("/dev/shm/"):
                 found = os.stat(f"{descriptors}/{descriptor}")
                 sizes[name.startswith("/memfd:"), found.st_ino] = found.st_blocks * 512
     return sizes

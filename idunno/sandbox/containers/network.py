@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.containers import netlink
@@ -25,28 +24,28 @@ INTERFACE: Final = "eth0"
 HOST_NAME: Final = "container"
 DNS_PORT: Final = 53
 
-T = TypeVar("T")
-
 
 class Network:
     """Both namespaces. `path`: that of the container's. Raises OSError."""
 
     def __init__(self, path: str) -> None:
         self.inside = os.open(path, os.O_RDONLY)
-        self.outside = _within(self.inside, self._make_outside)
-        _within(self.inside, _configure_inside)
+        self.outside = namespaces.within(self.inside, self._make_outside)
+        namespaces.within(self.inside, _configure_inside)
 
     def listeners(self, namespace: int, ports: Sequence[int]) -> list[socket.socket]:
-        return _within(namespace, lambda: [socket.create_server(("0.0.0.0", port), backlog=1024) for port in ports])
+        return namespaces.within(
+            namespace, lambda: [socket.create_server(("0.0.0.0", port), backlog=1024) for port in ports]
+        )
 
     def name_server(self) -> socket.socket:
-        server = _within(self.outside, lambda: socket.socket(type=socket.SOCK_DGRAM))
+        server = namespaces.within(self.outside, lambda: socket.socket(type=socket.SOCK_DGRAM))
         server.bind((GATEWAY, DNS_PORT))
         return server
 
     def outgoing_packets(self) -> socket.socket:
         """A socket that gets a copy of each TCP packet that leaves the container."""
-        return _within(self.outside, lambda: socket.socket(type=socket.SOCK_RAW, proto=socket.IPPROTO_TCP))
+        return namespaces.within(self.outside, lambda: socket.socket(type=socket.SOCK_RAW, proto=socket.IPPROTO_TCP))
 
     def _make_outside(self) -> int:
         namespaces.create(namespaces.NETWORK)
@@ -84,10 +83,3 @@ def _configure(address: str) -> None:
     netlink.set_up("lo")
     netlink.set_up(INTERFACE)
     netlink.add_address(INTERFACE, address, PREFIX_BITS)
-
-
-def _within(namespace: int, work: Callable[[], T]) -> T:
-    """Do the work in a new thread, since only root can return to the machine's network."""
-    with ThreadPoolExecutor(1) as thread:
-        thread.submit(namespaces.enter, namespace).result()
-        return thread.submit(work).result()

@@ -10,8 +10,9 @@ import os
 import socket
 import struct
 import sys
+import time
 from collections.abc import Coroutine
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 from idunno.ipc.parent import die_with
@@ -25,6 +26,9 @@ CONNECT_S: Final = 30.0
 SERVER_S: Final = 3.0
 """Then the next name server is asked, before the container's resolver gives up."""
 CHUNK_BYTES: Final = 64 * 1024
+ACCEPT_PAUSE_S: Final = 0.1
+REPEAT_S: Final = 10.0
+"""The log gets the same failure at most this often."""
 _RESET: Final = struct.pack("ii", 1, 0)
 
 
@@ -35,6 +39,7 @@ class Relay:
         self._name_servers = name_servers
         self._connections: set[asyncio.Task[None]] = set()
         self._look_ups: set[asyncio.Task[None]] = set()
+        self._quiet_until_s: dict[tuple[int, str], float] = {}  # by granted port and cause
 
     async def serve(self, names: socket.socket, listeners: list[socket.socket]) -> None:
         for one in (names, *listeners):
@@ -43,13 +48,45 @@ class Relay:
 
     async def _accept(self, listener: socket.socket) -> None:
         while True:
-            near, _ = await asyncio.get_running_loop().sock_accept(listener)
+            try:
+                near, _ = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:  # such as too many open files
+                self._report(listener, _cause(error))
+                await asyncio.sleep(ACCEPT_PAUSE_S)
+                continue
             if len(self._connections) >= CONNECTIONS_MAX:
-                _refuse(near, f"the container has {CONNECTIONS_MAX:,} open already")
+                self._refuse(near, f"the container has {CONNECTIONS_MAX:,} open already")
             elif near.getsockname() == (GATEWAY, DNS_PORT):
                 _begin(name_relay.relay(near, self._name_servers[0]), self._connections)
             else:
-                _begin(_carry(near), self._connections)
+                _begin(self._connect(near), self._connections)
+            await asyncio.sleep(0)  # `sock_accept` does not yield while connections wait
+
+    async def _connect(self, near: socket.socket) -> None:
+        host, port = near.getsockname()
+        address = ("127.0.0.1" if host == GATEWAY else host, port)
+        with near, ExitStack() as opened:
+            try:
+                far = opened.enter_context(socket.socket())
+                far.setblocking(False)
+                async with asyncio.timeout(CONNECT_S):
+                    await asyncio.get_running_loop().sock_connect(far, address)
+            except OSError as error:
+                self._refuse(near, _cause(error))
+            else:
+                await _carry(near, far)
+
+    def _refuse(self, near: socket.socket, why: str) -> None:
+        self._report(near, why)
+        near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+        near.close()
+
+    def _report(self, near: socket.socket, why: str) -> None:
+        """The app sees only a reset, so the log has the cause. The host may be from a secret."""
+        port = near.getsockname()[1]
+        if time.monotonic() >= self._quiet_until_s.get((port, why), 0.0):
+            self._quiet_until_s[port, why] = time.monotonic() + REPEAT_S
+            sys.stderr.write(f"idunno: a connection to port {port} failed: {why}\n")
 
     async def _serve_names(self, names: socket.socket) -> None:
         while True:
@@ -71,25 +108,16 @@ def _begin(work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]) -> N
     task.add_done_callback(tasks.discard)
 
 
-async def _carry(near: socket.socket) -> None:
-    host, port = near.getsockname()
-    with near, socket.socket() as far:
-        far.setblocking(False)
-        try:
-            async with asyncio.timeout(CONNECT_S):
-                await asyncio.get_running_loop().sock_connect(far, ("127.0.0.1" if host == GATEWAY else host, port))
-        except OSError as error:
-            _refuse(near, os.strerror(error.errno) if error.errno else "timeout")
-            return
+async def _carry(near: socket.socket, far: socket.socket) -> None:
+    for one in (near, far):
+        _tune(one)
+    try:
+        async with asyncio.TaskGroup() as both:
+            both.create_task(_copy(near, far))
+            both.create_task(_copy(far, near))
+    except* OSError:  # pass the failure on, so that cut data cannot look complete
         for one in (near, far):
-            _tune(one)
-        try:
-            async with asyncio.TaskGroup() as both:
-                both.create_task(_copy(near, far))
-                both.create_task(_copy(far, near))
-        except* OSError:  # pass the failure on, so that cut data cannot look complete
-            for one in (near, far):
-                one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+            one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
 
 
 def _tune(connection: socket.socket) -> None:
@@ -108,11 +136,8 @@ async def _copy(source: socket.socket, target: socket.socket) -> None:
     target.shutdown(socket.SHUT_WR)
 
 
-def _refuse(near: socket.socket, why: str) -> None:
-    """The app sees only a reset, so the log has the cause. The host may be from a secret."""
-    sys.stderr.write(f"idunno: a connection to port {near.getsockname()[1]} failed: {why}\n")
-    near.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
-    near.close()
+def _cause(error: OSError) -> str:
+    return os.strerror(error.errno) if error.errno else "timeout"
 
 
 def main(parent: str, *descriptors: str) -> None:

@@ -21,7 +21,7 @@ _FIXES: Final = {
     "/proc/sys": "run the node directly on a machine, and without ProtectKernelTunables in its unit",
     "cgroup": "install runc, which also works with hybrid cgroups",
     "veth": "run `sudo modprobe veth`",
-    "overlay": "put the node's directory on ext4, XFS or Btrfs, or install fuse-overlayfs",
+    "overlay": "put the node's directory on ext4, XFS or Btrfs",
     "newuidmap": "newuidmap must be setuid, and the node must not run with NoNewPrivileges",
     "unshare": "allow user namespaces: `sudo sysctl user.max_user_namespaces=15000`",
     "clone": "allow user namespaces: `sudo sysctl user.max_user_namespaces=15000`",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -17,7 +18,7 @@ from typing import Final
 
 from idunno.sandbox.child.container import ContainerPlan, Start, Started, helper_command, send
 from idunno.sandbox.child.container_usage import UsageFile
-from idunno.sandbox.containers import configuration, creation
+from idunno.sandbox.containers import creation, stopping
 from idunno.sandbox.containers.enclosure import Enclosure
 from idunno.sandbox.containers.meter import Meter
 from idunno.sandbox.containers.network import DNS_PORT, Network
@@ -25,6 +26,12 @@ from idunno.sandbox.containers.refusals import Refusals
 from idunno.sandbox.containers.users import new_users
 
 CHUNK_BYTES: Final = 64 * 1024
+KEPT_BYTES: Final = 4 * 1024
+"""The end of the output, which says why a start has failed."""
+_NOISE: Final = re.compile(
+    rb"%b\n|Error: unable to start container .{0,200}no logs from conmon.*\n" % creation.NAME.encode()
+)
+"""What `podman start` adds to the container's output."""
 
 
 class Supervisor:
@@ -34,6 +41,7 @@ class Supervisor:
         self._plan, self._link, self._enclosure = plan, link, enclosure
         self._network = Network(enclosure.namespace("net"))
         self._last_output = b""
+        self._image = creation.ImageSettings()
 
     def serve(self) -> None:
         """Returns when the runner has ended."""
@@ -54,7 +62,7 @@ class Supervisor:
         except OSError as error:
             send(self._link, Started(str(error)))
             return
-        meter = Meter(self._enclosure.path("/proc"), self._plan.scratch, UsageFile(self._plan.usage))
+        meter = Meter(creation.first_process(self._enclosure), self._plan.scratch, UsageFile(self._plan.usage))
         _begin(meter.watch_processes)
         _begin(meter.watch_files)
         send(self._link, Started(relayed=relayed))
@@ -78,24 +86,30 @@ class Supervisor:
         """Returns the thread that passes on the container's output."""
         enclosure = self._enclosure
         options = creation.run_options(enclosure, start.variables, start.command, has_ports=bool(self._plan.ports))
+        self._image = creation.image_settings(enclosure, self._plan.image)
+        enclosure.podman("create", *options, "--", self._plan.image)
+        creation.make_folders(enclosure, self._image.volumes)
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
-        podman = enclosure.begin_podman("run", *options, "--", self._plan.image, output=writable)
+        podman = enclosure.begin_podman("start", creation.NAME, output=writable)
         os.close(writable)
         output = _begin(self._copy_output, readable)
         if podman.wait():
             output.join(timeout=1)
-            raise OSError(configuration.error_in(self._last_output))
+            raise OSError(creation.why_not_started(self._last_output))
         return output
 
     def _copy_output(self, pipe: int) -> None:
         while data := os.read(pipe, CHUNK_BYTES):
-            self._last_output = data
-            sys.stderr.buffer.write(data)
+            self._last_output = (self._last_output + data)[-KEPT_BYTES:]
+            sys.stderr.buffer.write(_NOISE.sub(b"", data))
             sys.stderr.buffer.flush()
 
     def _stop(self, timeout_s: float) -> None:
-        self._enclosure.podman("stop", "--ignore", f"--time={math.ceil(timeout_s)}", creation.NAME)
+        if self._image.has_stop_signal:
+            self._enclosure.podman("stop", "--ignore", f"--time={math.ceil(timeout_s)}", creation.NAME)
+        else:
+            stopping.terminate(creation.first_process(self._enclosure))
 
 
 def _run_relay(sockets: list[socket.socket]) -> None:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import fcntl
 import os
-import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,6 +20,14 @@ ROOT_IDS: Final = 1 << 24
 WAIT: Final = ("sh", "-c", "echo $$; cat; exit")
 """A command that prints its pid, and ends with its input. As process 1, it reaps orphans."""
 _HOLDER: Final = ("unshare", "--user", *WAIT)
+_THEN_CLEAN_UP: Final = """
+home=$1; shift
+"$@"
+exec 2>/dev/null
+kill -9 $(cat "$home/libpod/tmp/pause.pid")
+rm -rf "$home"
+"""
+"""Podman leaves a process for its next use. A script removes it, also if we are killed."""
 _GET_PARENT: Final = 0xB702  # <linux/nsfs.h>
 
 
@@ -41,7 +48,7 @@ def new_users() -> Users:
                 (holder / name).write_text(f"0 {ROOT_FIRST_ID} {ROOT_IDS}")
             return Users(os.open(holder / "ns/user", os.O_RDONLY), ROOT_FIRST_ID, None)
     # Podman finds the subordinate ids, and may create namespaces where AppArmor forbids it to us.
-    with _throwaway_home() as variables, _held(["podman", "unshare", *_HOLDER], variables) as holder:
+    with _held_by_podman() as holder:
         descriptor = os.open(holder / "ns/user", os.O_RDONLY)
         parent = fcntl.ioctl(descriptor, _GET_PARENT)
         namespaces.enter(parent)
@@ -69,19 +76,18 @@ def await_pid(process: subprocess.Popen[bytes]) -> int:
 @contextmanager
 def _held(command: list[str], variables: dict[str, str]) -> Iterator[Path]:
     pipe = subprocess.PIPE
-    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, env=variables, cwd="/") as process:
+    with subprocess.Popen(
+        command, stdin=pipe, stdout=pipe, stderr=pipe, env=variables, cwd="/", start_new_session=True
+    ) as process:
         yield Path(f"/proc/{await_pid(process)}")
 
 
 @contextmanager
-def _throwaway_home() -> Iterator[dict[str, str]]:
-    """The variables for a Podman that shares nothing with the user's own, and needs no login
+def _held_by_podman() -> Iterator[Path]:
+    """This Podman has a home that shares nothing with the user's own, and needs no login
     session. It is in memory, because it must also work on a full disk."""
     with tempfile.TemporaryDirectory(prefix="idunno-", dir="/dev/shm") as home:
         configuration.write(Path(home), home, configuration.Storage(f"{home}/storage", driver="vfs"))
-        try:
-            yield configuration.variables(home)
-        finally:
-            for pause in Path(home).rglob("pause.pid"):  # Podman leaves this process for its next use
-                with suppress(ProcessLookupError):
-                    os.kill(int(pause.read_text()), signal.SIGKILL)
+        command = ["sh", "-c", _THEN_CLEAN_UP, "sh", home, "podman", "unshare", *_HOLDER]
+        with _held(command, configuration.variables(home)) as holder:
+            yield holder
