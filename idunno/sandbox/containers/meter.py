@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final, NamedTuple, TypeVar
 
 from idunno.models.hosted.changed_files import is_data
 from idunno.sandbox.child import namespaces
@@ -17,6 +17,8 @@ from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, Usa
 from idunno.sandbox.containers.stopping import ENDED
 
 INTERVAL_S: Final = 0.1
+SETTLING_S: Final = 2.0
+"""Memory is measured for this long after the last work: a fork or exit distorts one sample."""
 FILES_INTERVAL_S: Final = 0.5
 FILES_PAUSE_MAX_S: Final = 3.0
 PAUSE_FACTOR: Final = 100
@@ -29,6 +31,14 @@ _RESIDENT: Final = (b"RssAnon", b"RssShmem", b"VmSwap")
 _PROPORTIONAL: Final = (b"Pss_Anon", b"Pss_Shmem", b"SwapPss")
 
 T = TypeVar("T")
+
+
+class Share(NamedTuple):
+    """The memory of one process, in bytes."""
+
+    resident: int
+    proportional: int  # each page is divided among the processes that have it
+    mapped: int  # the part of that in memory files
 
 
 class Meter:
@@ -45,17 +55,21 @@ class Meter:
 
     def watch_processes(self) -> None:
         """Never returns."""
-        memory = 0
+        memory, settled_s = 0, 0.0
         while True:
             counts = self._of_each(_ticks_and_threads)
             ticks, threads = sum(ticks for ticks, _ in counts), sum(threads for _, threads in counts)
             if ticks != self._last_ticks or not memory:
+                settled_s = time.monotonic() + SETTLING_S
+            before = memory
+            if time.monotonic() < settled_s:
                 memory = self._memory_bytes()
+            lasting = min(before, memory)  # a child of vfork briefly shows all of its parent's
             self._cpu_ticks += max(0, ticks - self._last_ticks)  # a process may take its time along
             self._last_ticks = ticks
             cpu_s = self._cpu_ticks / os.sysconf("SC_CLK_TCK")
             unmapped = max(0, self._memory_file_bytes - self._mapped_bytes)
-            self._file.write(Usage(cpu_s, memory + unmapped, threads, self._stored_bytes))
+            self._file.write(Usage(cpu_s, lasting + unmapped, threads, self._stored_bytes))
             time.sleep(INTERVAL_S)
 
     def watch_files(self) -> None:
@@ -74,9 +88,10 @@ class Meter:
         resident = sum(self._of_each(_resident_bytes))
         if abs(resident - self._resident_then) > GROWTH_BYTES or time.monotonic() > self._shared_due_s:
             before_s = time.thread_time()
-            shares = self._of_each(_shared_and_mapped)  # a process that is missing here counts in full
-            self._shared_bytes = sum(shared for shared, _ in shares)
-            self._mapped_bytes = sum(mapped for _, mapped in shares)
+            shares = self._of_each(_share_of)
+            resident = sum(share.resident for share in shares)  # some may have ended meanwhile
+            self._shared_bytes = max(0, resident - sum(share.proportional for share in shares))
+            self._mapped_bytes = sum(share.mapped for share in shares)
             self._resident_then = resident
             self._shared_due_s = time.monotonic() + max(1.0, (time.thread_time() - before_s) * PAUSE_FACTOR)
         return max(0, resident - self._shared_bytes)
@@ -146,10 +161,13 @@ def _resident_bytes(process: str) -> int:
     return _bytes_in(_rows(process, "status"), _RESIDENT)
 
 
-def _shared_and_mapped(process: str) -> tuple[int, int]:
-    """Its resident bytes that other processes account for, and its part of mapped memory files."""
-    resident, rows = _resident_bytes(process), _rows(process, "smaps_rollup")
-    return max(0, resident - _bytes_in(rows, _PROPORTIONAL)), _bytes_in(rows, (b"Pss_Shmem",))
+def _share_of(process: str) -> Share:
+    resident = _resident_bytes(process)
+    try:
+        rows = _rows(process, "smaps_rollup")
+    except PermissionError:
+        return Share(resident, resident, 0)
+    return Share(resident, _bytes_in(rows, _PROPORTIONAL), _bytes_in(rows, (b"Pss_Shmem",)))
 
 
 def _rows(process: str, table: str) -> list[bytes]:
