@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +19,14 @@ BROKEN = {"podman": "#!/bin/sh\necho 'Error: cgroups in hybrid mode not supporte
 @pytest.fixture
 def image(engine, busybox) -> str:
     return "image:" + engine.build("localhost/placed", f'FROM {busybox}\nCMD ["httpd", "-f", "-p", "80"]\n')
+
+
+@pytest.fixture
+def broken_podman():
+    """A folder with one, which the users of an enclosure can read."""
+    with tempfile.TemporaryDirectory() as folder:
+        os.chmod(folder, 0o755)
+        yield write_files(Path(folder), BROKEN)
 
 
 def await_workers(cluster: Cluster, *names: str) -> None:
@@ -39,14 +49,16 @@ def log_in(cluster: Cluster, name: str, role: str) -> str:
     return address
 
 
-def test_a_container_avoids_nodes_that_are_off_or_broken_and_follows_a_repair(image, tmp_path, monkeypatch):
+def test_a_container_avoids_nodes_that_are_off_or_broken_and_follows_a_repair(
+    image, broken_podman, tmp_path, monkeypatch
+):
     cluster = Cluster(3)
     cluster.configure("n3", containers="off")
     with cluster:
         cluster.command("deploy", "app", image, "--min-workers", "3")
         await_workers(cluster, "n1", "n2")
         with monkeypatch.context() as patch:
-            patch.setenv("PATH", str(write_files(tmp_path / "bin", BROKEN)), prepend=os.pathsep)
+            patch.setenv("PATH", str(broken_podman), prepend=os.pathsep)
             restart(cluster, "n2")
         reports = ["admins", "unavailable", "off"]
         until(lambda: [member["containers"] for member in cluster.members()] == reports, "the report of n2")
@@ -61,7 +73,7 @@ def test_a_container_avoids_nodes_that_are_off_or_broken_and_follows_a_repair(im
         await_workers(cluster, "n1", "n2", "n3")
         cluster.command("rollback", "app")
         await_workers(cluster, "n1")
-        (tmp_path / "bin/podman").unlink()
+        (broken_podman / "podman").unlink()
         await_workers(cluster, "n1", "n2")
 
 
@@ -75,7 +87,7 @@ def test_a_users_image_runs_only_on_a_node_for_all(image):
         await_workers(cluster, "n2")
         restart(cluster, "n2", containers="admins")
         await_workers(cluster)
-        assert "no node fits" in cluster.command("models", "app")
+        assert "no node fits" in cluster.json("models")[0]["reason"]
 
 
 def test_a_revoked_admins_container_stops_until_its_transfer(image):

@@ -204,6 +204,8 @@ class TestOneCluster:
             assert not TOKEN.search(journal)
             assert "hush" not in journal
             assert "--constraint" in journal
+            assert "podman version" in host.sudo("podman", "--version")
+            assert host.sudo("cat", "/etc/subuid", "/etc/subgid").count("idunno:") == 2
             assert "environment.json" not in host.sudo("ls", "/opt/idunno/tool/")
             pid = host.sudo("systemctl", "show", "--value", "--property=MainPID", "idunno")
             assert f"SECRET={SECRET}" in host.sudo("cat", f"/proc/{pid}/environ").split("\0")
