@@ -6,6 +6,7 @@ import base64
 import io
 import json
 import os
+import shlex
 import tarfile
 import threading
 import urllib.request
@@ -20,7 +21,7 @@ from typing import Any
 import pytest
 
 from idunno.models.builds.build import plan_build
-from idunno.models.dockerfiles import installing
+from idunno.models.dockerfiles import installing, tools
 from idunno.models.runs.options import ProjectOptions
 from tests.cluster.harness import Cluster, CommandFailed, free_ports
 from tests.containers.engine import Engine, write_files
@@ -172,7 +173,8 @@ DECLARATIONS = {
 @pytest.mark.parametrize("tool", DECLARATIONS)
 def test_each_installer_installs_its_lock(deploy: Deploy, engine: Engine, tmp_path: Path, tool: str) -> None:
     write_files(tmp_path, DECLARATIONS[tool] | library("own_helper"))
-    lock = f"export REQUESTS_CA_BUNDLE=$SSL_CERT_FILE PDM_CHECK_UPDATE=false; pip install {tool} && {tool} lock"
+    packages = shlex.join([tool, tools.BESIDE.get(tool, tool)])
+    lock = f"export REQUESTS_CA_BUNDLE=$SSL_CERT_FILE PDM_CHECK_UPDATE=false; pip install {packages} && {tool} lock"
     lock += " -G:all" if tool == "pdm" else ""
     engine.podman("run", "--rm", f"--volume={tmp_path}:/p", "--workdir=/p", "python:3.11-slim", "sh", "-c", lock)
     files = {

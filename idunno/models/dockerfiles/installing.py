@@ -53,7 +53,8 @@ def installation(project: Project, serving: Serving, listing: Listing, access: I
     setup = _torch_index(project, listing)
     if needed:
         done.before.append(_environment(needed))
-        setup += [f"python -m venv {VENV}", f"python -m venv {TOOLS}", f"{TOOLS}/bin/pip install {' '.join(needed)}"]
+        packages = shlex.join([*needed, *(tools.BESIDE[tool] for tool in needed if tool in tools.BESIDE)])
+        setup += [f"python -m venv {VENV}", f"python -m venv {TOOLS}", f"{TOOLS}/bin/pip install {packages}"]
     commands = _by_tool(listing, done) if listing.tool else _by_pip(project, listing, done)
     if listing.added and listing.is_closed:
         commands += ["pip list --format=freeze >/tmp/pins", f"pip install -c /tmp/pins {shlex.join(listing.added)}"]

@@ -15,6 +15,8 @@ FILES: Final = {
     "pdm": ("pdm.lock", "pyproject.toml"),
 }
 """What each one reads: its lock, the list that is locked, and its settings."""
+BESIDE: Final = {"pdm": "hishel<2"}
+"""PDM 2.29 allows hishel 2, and fails with it."""
 AT_RUN_TIME: Final = {"uv": {"UV_NO_SYNC": "1"}, "pdm": {"PDM_CHECK_UPDATE": "false"}}
 """For a command such as `uv run`, which has no network."""
 _SECTIONS: Final = {
