@@ -87,7 +87,7 @@ def print_rates(cluster: HttpCluster, port: int, baseline: int, rounds: int) -> 
             ours = Server(f"http://{cluster.address('n1')}/web/bench{route}", cluster.pid("n1"), body)
             theirs = Server(f"http://127.0.0.1:{port}{route}", baseline, body)
             in_turn([ours, theirs], CONNECTIONS, 1)
-            bursts = in_turn([ours, theirs], CONNECTIONS, rounds, seconds=3)
+            bursts = in_turn([ours, theirs], CONNECTIONS, rounds, seconds=2)  # wrk fails a request that takes longer
             ratio = statistics.median(a.per_s / b.per_s for a, b in zip(*bursts, strict=True))
             here, there = map(median, bursts)
             print(
