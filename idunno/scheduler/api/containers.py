@@ -1,4 +1,4 @@
-"""The question that a client asks before it builds an image."""
+"""The request that a client sends before it builds an image."""
 
 from __future__ import annotations
 

@@ -19,7 +19,8 @@ from tests.unit.cli.support import Terminal
 def test_members_and_status(idunno: Terminal) -> None:
     rows = idunno.ok("members", "--json").json
     fixed = ["name", "id", "address", "state", "role", "incarnation", "version", "slots", "zone"]
-    assert list(rows[0]) == [*fixed, "problem", "paused", "http", "labels", "cpus", "memory_bytes", "devices", "urls"]
+    released = [*fixed, "problem", "paused", "http", "labels", "cpus", "memory_bytes", "devices", "urls"]
+    assert list(rows[0]) == [*released, "containers", "architecture", "why_no_containers"]
     assert [row["name"] for row in idunno.ok("members", "--self", "--json").json] == ["n1"]
     status = idunno.ok("status", "--json").json
     assert (status["healthy"], status["why"], status["scheduler"]) == (False, "n2 has failed", "n1")
