@@ -17,13 +17,19 @@ from idunno.models.builds.own_build import OwnBuild, own_build
 from idunno.models.builds.selection import Selection
 from idunno.models.dockerfiles.writing import WrittenDockerfile, write_dockerfile
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.projects.folder import HIDDEN
 from idunno.models.runs.options import ProjectOptions
+from idunno.models.starts.credentials import is_credential
 from idunno.models.starts.programs import installed_lists
 from idunno.models.starts.recipes import Recipe, of_dockerfile
 from idunno.models.starts.shell import lines_of
 
 LARGE_BYTES: Final = 50_000_000
 _COPIES_ALL: Final = re.compile(r"(?im)^(?:COPY|ADD) (?:--ch\S+ )*\./? .*")
+_NEEDS_REPOSITORY: Final = {
+    ".git": r"(?i)not a git repo|setuptools.scm was unable|InvalidGitRepository|\s\.git\b",
+    ".dvc": r"(?i)not inside of a DVC repo",
+}
 
 WhyPrivate: TypeAlias = Callable[[str, Path], str]
 """Takes a file's name and path, and returns why this deploy must leave it out, or ""."""
@@ -54,7 +60,7 @@ class Build:
             if large := self._resent_with_code():
                 yield f"`COPY .` makes every change of code send {large} again: see `idunno docs containers`"
         for name in self.context.emptied:
-            yield f"the Dockerfile copies {name}, and gets an empty file in its place"
+            yield f"the Dockerfile names {name}, and gets an empty file in its place"
 
     def _resent_with_code(self) -> str:
         """What is large, and in or after the layer of the whole project; "" if nothing is."""
@@ -64,6 +70,12 @@ class Build:
         if any(map(installed_lists, of_dockerfile("", after[0]).build_steps)):
             return "its packages"
         return some_of([name for name, size in self.context.sizes().items() if size >= LARGE_BYTES])
+
+    def missed_in(self, failure: str) -> Iterator[str]:
+        """Warnings on the hidden folders whose lack may have failed the build."""
+        for name, sign in _NEEDS_REPOSITORY.items():
+            if self.context.left_out.get(f"{name}/") == HIDDEN and re.search(sign, failure):
+                yield f"{name}/ is left out: if the build needs it, add `!{name}/` to {IGNORE}"
 
     def masked(self, output: str) -> str:
         """The engine's output without the credentials of the user's package index."""
@@ -107,9 +119,19 @@ def plan_build(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> 
     for name in context.files():
         if why := why_private(name, context.root / name):
             context.withhold(name, why)
-    selection.empty_copied_env_files()
+    selection.empty_named_env_files()
     written = None if project.dockerfile else write_dockerfile(path, options, context.sizes())
-    return Build(project, written.text if written else text, context, list(selection.warnings()), written)
+    warnings = [*selection.warnings(), *_exposed_arguments(project)]
+    return Build(project, written.text if written else text, context, warnings, written)
+
+
+def _exposed_arguments(project: OwnBuild) -> Iterator[str]:
+    arguments = project.service.build_arguments if project.service else {}
+    if names := [name for name, value in arguments.items() if value and is_credential(name, value)]:
+        yield (
+            f"the image's history can keep the build argument {some_of(names)}, which may hold credentials: build "
+            "it yourself with a secret mount, and deploy it as image:NAME"
+        )
 
 
 def refuse_writing_options(options: ProjectOptions, what: str, how: str) -> None:

@@ -24,7 +24,7 @@ class BuildContext:
     root: Path
     entries: dict[str, os.stat_result] = field(default_factory=dict)  # a folder precedes its content
     left_out: dict[str, str] = field(default_factory=dict)  # the reasons; a folder's name ends with "/"
-    emptied: list[str] = field(default_factory=list)  # env files that the Dockerfile copies by name
+    emptied: list[str] = field(default_factory=list)  # env files that the Dockerfile names
 
     def sizes(self) -> dict[str, int]:
         """Of its files and links."""

@@ -34,8 +34,10 @@ class DockerIgnore:
 
 def _rule(line: str) -> _Rule:
     pattern = posixpath.normpath(line.removeprefix("!").strip()).lstrip("/")
+    pattern = re.sub(r"\[!([^]]+)]", r"[\1!]", pattern)  # only `^` negates a class
     pattern = re.sub(r"\\(.)", _literal, pattern.replace("[^", "[!"))
     pattern = re.sub(r"(^|/)\*\*(?!/)", r"\1**/*", pattern)  # as in `**.log` and `logs/**`
+    pattern = re.sub(r"(?<=[^/])\*\*/", "*/**/", pattern)  # as in `data**/*.csv`
     return _Rule(pattern.split("/"), line.startswith("!"))
 
 

@@ -7,6 +7,7 @@ import posixpath
 import re
 import stat
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
@@ -26,19 +27,26 @@ from idunno.models.starts.shell import lines_of
 ENV_FILE: Final = re.compile(r"(.*/)?(\.(flask)?env([._-][^/]*)?|[^/]*\.env)")
 IGNORE_FILES: Final = (".containerignore", ".dockerignore")
 _HIDDEN_CREDENTIALS: Final = re.compile(
-    r"(?i)\.(env([._-].*|rc|s)?|ssh|aws|azure|gcloud|gcp|oci|kube|gnupg|kaggle|huggingface|terraform.*|netrc|pypirc"
-    r"|boto|s3cfg|my\.cnf|databrickscfg|dockercfg|renviron|modal\.toml"
+    r"(?i)\.(env(?!iron).*|ssh|aws|azure|gcloud|gcp|oci|kube|gnupg|kaggle|huggingface|terraform.*|netrc|pypirc"
+    r"|boto|s3cfg|my\.cnf|databrickscfg|dockercfg|renviron|modal\.toml|mcp\.json"
     r"|.*(secret|token(?!izer)|credential|creds|pass(wd|word|\b)|auth|keys?\b|history).*)"
 )
 _CREDENTIAL_PATHS: Final = re.compile(
-    r"(.*/)?(\.docker/config\.json|\.config/(gcloud|gh|rclone)|\.dvc/config\.local|huggingface/(stored_)?tokens?)"
+    r"(.*/)?(\.docker/config\.json|\.config/(gcloud|gh|rclone)|\.dvc/config\.local|huggingface/(stored_)?tokens?"
+    r"|_netrc|[^/]+\.env(~|\.(bak|backup|old|orig|local)))"
 )
-_TEMPLATE: Final = re.compile(r"\.env.*[._-](example|sample|template|dist)")
-_TOOL_SETTINGS: Final = (".flaskenv", ".npmrc", ".yarnrc", ".yarnrc.yml", ".condarc", ".gitconfig")
+TEMPLATE: Final = re.compile(r"\.env.*[._-](example|sample|template|dist)")
+_TOOL_SETTINGS: Final = (".flaskenv", ".npmrc", ".yarnrc", ".yarnrc.yml", ".condarc", ".gitconfig", "pip.conf")
 """A build needs these, and only some hold credentials."""
+_NO_VALUE: Final = re.compile(r"""[^=]*[=:]\s*["']?(\$\{\w+\}|true|false)["']?""")
+_PACKAGE_SCOPE: Final = re.compile(r"""(^|[\s"'/])@""")
+_REMOTES: Final = re.compile(r"(.*/)?\.(git/(modules/.*/)?config|dvc/config(\.local)?)")
+_LOGIN: Final = re.compile(r"(?im)https?://[^\s/]+@|^\s*(extraheader|\w*(secret|password|token|key|_string)\w*)\s*=")
+_READ_UNNAMED: Final = re.compile(r"alembic\.ini|(application|appsettings|database)([.-]\w+)?\.(ya?ml|json)")
+"""Frameworks open these by themselves."""
 _OF_THIS_MACHINE: Final = re.compile(
-    r"\.(git|hg|svn|dvc|idea|vscode|tox|nox|direnv|idunno|DS_Store|ipynb_checkpoints|(mypy|pytest|ruff)_cache)"
-    r"|__pycache__|__MACOSX"
+    r"\.(git|hg|svn|dvc|idea|vscode|cursor|claude|tox|nox|direnv|idunno|DS_Store|ipynb_checkpoints)"
+    r"|\.(mypy|pytest|ruff)_cache|__pycache__|__MACOSX"
 )
 """These change while the project does not, and some hold the tokens of remotes."""
 _CODE_OR_PACKAGES: Final = re.compile(r"(\.py|pyproject\.toml|package\.json|(requirements|constraints).*\.txt)$")
@@ -61,24 +69,29 @@ class Selection:
         self._docker_ignore = DockerIgnore(folder.text(self._ignore_name) if self._ignore_name else "")
         self._scanned = 0
         self._scan("", "")
+        self._withhold_link_targets()
+        self._withhold_logins()
         self._exposed = self._withhold_passwords()
 
-    def empty_copied_env_files(self) -> None:
-        """`COPY .env .` must not fail the build: its variables come from `--env-file`."""
+    def empty_named_env_files(self) -> None:
+        """`COPY .env .` or `source .env` must not fail: the variables come from `--env-file`."""
+        patterns = {one for one in self._copied | _words(self._instructions) if ".env" in one}
         for name, why in self.context.left_out.items():
             is_env_file = why == "--env-file" or (why == CREDENTIALS and ENV_FILE.fullmatch(name))
             has_folder = "/" not in name or posixpath.dirname(name) in self.context.entries
-            if is_env_file and has_folder and name in self._copied:
+            is_named = name in self._copied or any(fnmatchcase(name, pattern) for pattern in patterns)
+            if is_env_file and has_folder and is_named:
                 self.context.emptied.append(name)
 
     def warnings(self) -> Iterator[str]:
         """On what the image lacks, or should not have."""
         context = self.context
         withheld = [name for name, why in context.left_out.items() if why in (CREDENTIALS, "unreadable")]
-        for name in self._named([name for name in withheld if not ENV_FILE.fullmatch(name)]):
+        withheld = [name for name in withheld if not ENV_FILE.fullmatch(name)]
+        for name in self._named(withheld):
             why = context.left_out[name]
             how = f"`!{name}` in {IGNORE} puts it into the image" if why == CREDENTIALS else "check its permissions"
-            yield f"the project names {name}, which is left out ({why}): {how}"
+            yield f"the project uses {name}, which is left out ({why}): {how}"
         if exposed := [name for name in self._exposed if name in context.entries]:
             yield f"the build gets {some_of(exposed)}, which may hold credentials: use `--secret`"
         if links := context.outward_links():
@@ -142,7 +155,7 @@ class Selection:
 
     def _is_credential(self, name: str, status: os.stat_result) -> bool:
         base = posixpath.basename(name)
-        if _TEMPLATE.fullmatch(base):
+        if TEMPLATE.fullmatch(base):
             return False
         if _HIDDEN_CREDENTIALS.fullmatch(base) or _CREDENTIAL_PATHS.fullmatch(name):
             return True
@@ -150,8 +163,25 @@ class Selection:
             return False
         if base in _TOOL_SETTINGS:
             lines = lines_of(self._folder.text(self._in_project(name)))
-            return any(is_credential(line.partition("=")[0], line.lstrip("@")) for line in lines)
+            return any(map(_sets_credential, lines))
         return is_credential_file(self._folder, self._in_project(name))
+
+    def _withhold_link_targets(self) -> None:
+        """If .env is a link to config/live, then that file has the credentials."""
+        context, root = self.context, self.context.root.resolve()
+        links = [name for name in context.left_out if os.path.islink(root / name)]
+        targets = [Path(os.path.realpath(root / name)) for name in links if context.left_out[name] == CREDENTIALS]
+        for name in context.files() if targets else ():
+            if root / name in targets and not self._is_wanted(name) and not TEMPLATE.fullmatch(Path(name).name):
+                context.withhold(name, CREDENTIALS)
+
+    def _withhold_logins(self) -> None:
+        """A build that asks for .git/ wants its history, and not the token of a CI service."""
+        for name in filter(_REMOTES.fullmatch, self.context.files()):
+            path = self._in_project(name)
+            is_asked_for = self._own_ignore.names(name) or self._folder.ignore.names(path)
+            if not is_asked_for and _LOGIN.search(self._folder.text(path)):
+                self.context.withhold(name, CREDENTIALS)
 
     def _withhold_passwords(self) -> list[str]:
         """Leave out the files with a password in a URL, and return those that must stay."""
@@ -164,13 +194,19 @@ class Selection:
         return [name for name in found if name in self.context.entries]
 
     def _named(self, names: list[str]) -> list[str]:
-        """Those that the Dockerfile or the code mentions."""
-        bases = {name: posixpath.basename(name.rstrip("/")) for name in names}
-        unseen = set(bases.values()) - _words(self._instructions)
+        """Those that the Dockerfile or the code mentions, or that a tool opens by itself."""
+        bases = {name: posixpath.basename(name.rstrip("/")) for name in names if not _REMOTES.fullmatch(name)}
+        unseen = {base for base in bases.values() if base not in _TOOL_SETTINGS and not _READ_UNNAMED.fullmatch(base)}
+        unseen -= _words(self._instructions)
         for source in self.context.files():
             if unseen and source.lower().endswith(_SOURCE_SUFFIXES):
                 unseen -= _words(self._folder.text(self._in_project(source)))
         return [name for name, base in bases.items() if base not in unseen]
+
+
+def _sets_credential(line: str) -> bool:
+    """`line`: of a tool's settings."""
+    return not _NO_VALUE.fullmatch(line) and is_credential(line.partition("=")[0], _PACKAGE_SCOPE.sub(r"\1", line))
 
 
 def _words(text: str) -> set[str]:

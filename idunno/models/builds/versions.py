@@ -17,16 +17,16 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.builds.build import Build
 from idunno.models.builds.launches import ContainerStart, expected_config
 from idunno.models.builds.plans import ContainerPlan
-from idunno.models.builds.selection import ENV_FILE
+from idunno.models.builds.selection import ENV_FILE, TEMPLATE
 from idunno.models.hosted.containers import CONTAINERS_SINCE, Container, own_architecture
 from idunno.models.hosted.web import WEB
 from idunno.models.images.archive import SavedImage
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.projects.sending import CREDENTIALS
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.supplied import names_in
 from idunno.models.starts.credentials import redacted
@@ -117,10 +117,10 @@ def _unused_env_file(build: Build, options: ProjectOptions) -> Path | None:
     if options.env_file:
         return None
     supplied = {*options.variables, *options.config.secrets, *options.access.secrets}
-    names = [name for name, why in build.context.left_out.items() if why == CREDENTIALS and ENV_FILE.fullmatch(name)]
+    names = [name for name, why in build.context.left_out.items() if why != IGNORE and ENV_FILE.fullmatch(name)]
     for name in sorted(names, key=lambda one: (one != ".env", "prod" not in one)):
         path = build.context.root / name
         with suppress(OSError):
-            if os.path.isfile(path) and not names_in(path) <= supplied:
+            if os.path.isfile(path) and not TEMPLATE.fullmatch(path.name) and not names_in(path) <= supplied:
                 return path
     return None

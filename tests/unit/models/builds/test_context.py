@@ -35,6 +35,8 @@ def planned(folder, files, **options):
         ("logs/**", "logs/a/b", "logs"),
         ("*\n!src\nsrc/x", "src/x/y", "src/y"),
         ("# a\n  [^a]  ", "b", "a"),
+        ("data**/*.csv", "data2/a/b.csv", "a/b.csv"),
+        ("[!a]", "a", "b"),
         (r"a\*", "a*", "ab"),
     ],
 )
@@ -98,3 +100,61 @@ def test_only_a_change_of_what_is_built_changes_the_digest(tmp_path):
     second = digest()
     (tmp_path / "run").write_text("b")
     assert len({first, second, digest()}) == 3
+
+
+def test_copies_of_credentials_and_the_targets_of_their_links_stay_behind(tmp_path):
+    (tmp_path / ".env").symlink_to("config/live")
+    names = ["config/live", ".env~", ".env copy", ".env2", "prod.env.bak", "_netrc", ".mcp.json", ".cursor/mcp.json"]
+    assert planned(tmp_path, dict.fromkeys(names, "A=1")).files.keys() == {"Dockerfile"}
+
+
+@pytest.mark.parametrize("wish", [{"Dockerfile": f"{DOCKERFILE}COPY .git .git"}, {".idunnoignore": "!.git/"}])
+def test_a_repository_comes_without_its_token(tmp_path, wish):
+    for login in ("\textraheader = AUTHORIZATION: basic eA==", "url = https://token@host/a"):
+        plan = planned(tmp_path, {".git/HEAD": "", ".git/config": login, **wish})
+        assert plan.files.keys() == {"Dockerfile", ".git/HEAD"}
+    assert ".git/config" in planned(tmp_path, {".git/config": "url = git@host:a", **wish}).files
+
+
+def test_a_build_that_misses_its_repository_is_told_how_to_get_it(tmp_path):
+    write_files(tmp_path, {"Dockerfile": DOCKERFILE, ".git/HEAD": ""})
+    build = container_plan(tmp_path, DeployRequest("app", tmp_path)).build
+    assert "`!.git/`" in next(build.missed_in("fatal: not a git repository"))
+    assert not list(build.missed_in("cannot clone https://host/a.git"))
+
+
+def test_files_that_tools_open_by_themselves_are_not_silently_left_out(tmp_path):
+    needed = {
+        "alembic.ini": "sqlalchemy.url = driver://user:pass@localhost/dbname",
+        ".npmrc": "always-auth=true\n//r/:_authToken=${NPM_TOKEN}",
+        ".yarnrc.yml": "plugins:\n  - path: .yarn/plugins/@yarnpkg/tools.cjs",
+        "pip.conf": "[global]\nindex-url = https://mirror/simple",
+    }
+    plan = planned(tmp_path, needed | {"a/pip.conf": "index-url = https://me:x@mirror/simple"})
+    assert plan.files.keys() == {"Dockerfile", *needed}
+    assert "`!a/pip.conf`" in plan.warnings[0]
+
+
+@pytest.mark.parametrize("line", ["COPY .env* ./", "CMD uvicorn a:app --env-file .env", "RUN . ./.env"])
+def test_an_env_file_that_the_dockerfile_needs_is_empty(tmp_path, line):
+    plan = planned(tmp_path, {"Dockerfile": DOCKERFILE + line, ".env": "A=1"})
+    assert "names .env, and gets an empty file" in " ".join(plan.notes)
+
+
+def test_an_env_file_that_docker_ignores_is_still_suggested(tmp_path):
+    assert not planned(tmp_path, {".dockerignore": ".env*", ".env.example": "A="}).warnings
+    assert "--env-file" in planned(tmp_path, {".env": "A=1"}).warnings[0]
+
+
+def test_a_token_among_the_build_arguments_is_a_warning(tmp_path, monkeypatch):
+    monkeypatch.setenv("SHOP_TOKEN", "hunter2")
+    plan = planned(tmp_path, {"compose.yaml": "services: {a: {build: {context: ., args: [SHOP_TOKEN]}}}"})
+    assert "build argument SHOP_TOKEN" in plan.warnings[0]
+    assert "hunter2" not in str(plan)
+
+
+def test_a_refusal_says_that_the_container_is_remembered(tmp_path):
+    write_files(tmp_path, {"model.py": "def predict(x): return x"})
+    for path in (tmp_path, tmp_path / "model.py"):
+        with pytest.raises(idunno.InvalidArgument, match="`--no-container` ends that"):
+            dry_run(DeployRequest("app", path), path, remembers_container=True)
