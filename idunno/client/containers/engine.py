@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import uuid
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ PODMAN: Final = "podman"
 DOCKER: Final = "docker"
 ENGINE_VARIABLE: Final = "IDUNNO_ENGINE"
 CACHE_REPOSITORY: Final = "localhost/idunno-cache"
+_BUILDING: Final = f"{CACHE_REPOSITORY}:building-"
 QUERY_S: Final = 60.0
 """For a command that moves no layers. It may wait for the lock of another build."""
 SILENCE_S: Final = 3600.0
@@ -40,7 +40,7 @@ _ADVICE: Final = {
         "check the image's name, and run `{engine} login REGISTRY`"
     ),
     r"no (image found in|matching manifest)": "choose an image for the workers' architecture",
-    r"requires BuildKit|unknown flag: ..secret": "install Docker's buildx plugin",
+    r"requires BuildKit|unknown flag: ..secret": "install Docker's buildx plugin, and set DOCKER_BUILDKIT=1",
 }
 
 
@@ -105,11 +105,18 @@ class Engine:
         words = [self.name, "build", "--force-rm", "--tag", built.tag]
         if self.name == PODMAN:
             words += ["--layers", "--format", "docker"]  # its default format ignores SHELL
+        elif await self._builds_with("--load"):
+            words.append("--load")  # some builders of buildx would keep the image to themselves
         # With --platform, Podman asks a registry even for a base that it has.
         if self.name == DOCKER or platform != self.platform:
             words += ["--platform", platform]
         outcome = await run_command([*words, *arguments], deadline, read, _DOCKER_VARIABLES)
         self._check(outcome, "could not build the image", "correct that, and run the command again")
+
+    async def _builds_with(self, flag: str) -> bool:
+        lines: list[str] = []
+        await run_command([self.name, "build", "--help"], Deadline(None, QUERY_S), lines.append)
+        return any(flag in line.split() for line in lines)
 
     async def save(self, reference: str, archive: Path, deadline: Deadline) -> None:
         """Raises InvalidArgument."""
@@ -117,10 +124,10 @@ class Engine:
         self._check(outcome, "could not export the image", f"check that it can write to {archive.parent.parent}")
 
     @asynccontextmanager
-    async def building(self, project: str) -> AsyncIterator[BuiltImages]:
+    async def building(self, project: str, deploy: str) -> AsyncIterator[BuiltImages]:
         """The block of one build. Its images then replace the project's former ones, because an
-        engine deletes the cached steps of an image with its last tag."""
-        built = BuiltImages(f"{CACHE_REPOSITORY}:building-{uuid.uuid4().hex}")
+        engine deletes the cached steps of an image with its last tag. `deploy` is a unique name."""
+        built = BuiltImages(_BUILDING + deploy)
         lasting = f"{CACHE_REPOSITORY}:{re.sub(r'[^A-Za-z0-9_.-]', '_', project)[:120]}"
         try:
             yield built
@@ -130,6 +137,12 @@ class Engine:
                     await self._run("rmi", built.tag)
                     for stage, image in reversed(built.stages.items()):
                         await self._keep(image, f"{lasting}.stage{stage}")
+
+    async def forget(self, deploys: Sequence[str]) -> None:
+        """Remove the images of deploys that were killed in `building`."""
+        for deploy in deploys:
+            with suppress(Unavailable):
+                await self._run("rmi", _BUILDING + deploy)
 
     async def _keep(self, image: str, tag: str) -> bool:
         """Move the tag, and remove an image that it alone has kept. False: there is no `image`."""

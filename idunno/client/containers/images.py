@@ -14,6 +14,7 @@ from idunno.base.text import one_line
 from idunno.client.connection.base import Deadline
 from idunno.client.containers.engine import SILENCE_S, Engine, find_engine
 from idunno.client.containers.progress import Progress
+from idunno.client.containers.scratch import remove_abandoned
 from idunno.models.builds.build import Build
 from idunno.models.builds.plans import ContainerPlan
 from idunno.models.images.archive import SavedImage, read_archive
@@ -41,10 +42,8 @@ class ImageMaker:
             with self.progress.phase(f"checking {plan.archive}"):
                 image = await in_thread(read_archive, plan.archive, self.architecture)
             made = MadeImage(image, archive_fingerprint(plan, image))
-        elif plan.build is not None:
-            made = await self._built(await find_engine(), plan.build, plan.options.model)
         else:
-            made = await self._pulled(await find_engine(), plan.reference)
+            made = await self._with_engine(await find_engine(), plan)
         await self.check_architecture(linux_architecture(f"{made.image.os}/{made.image.architecture}"))
         return made
 
@@ -52,11 +51,20 @@ class ImageMaker:
     def _platform(self) -> str:
         return f"linux/{self.architecture}"
 
+    async def _with_engine(self, engine: Engine, plan: ContainerPlan) -> MadeImage:
+        killed = await in_thread(remove_abandoned)
+        try:
+            if plan.build is None:
+                return await self._pulled(engine, plan.reference)
+            return await self._built(engine, plan.build, plan.options.model)
+        finally:
+            await engine.forget(killed)  # last, since their cached steps may serve this build
+
     async def _built(self, engine: Engine, build: Build, model: str) -> MadeImage:
         what = f"building the image with {engine.name}"
         if engine.platform != self._platform:
             what += f", for the workers' {self._platform}, which it emulates slowly"
-        async with engine.building(f"{model}.{build.context.root.resolve().name}") as built:
+        async with engine.building(f"{model}.{build.context.root.resolve().name}", self.scratch.name) as built:
             with (
                 self.progress.phase(what, build.masked) as on_line,
                 tempfile.TemporaryDirectory(dir=self.scratch) as inputs,
@@ -74,7 +82,9 @@ class ImageMaker:
         """As under `podman run`, an image on this machine wins. A pull would take away its tag."""
         if (local := await engine.image(reference)) is not None:
             text = f"using {engine.name}'s local image {reference} ({local.id[:12]})"
-            if "@" not in reference and not reference.startswith("localhost/"):
+            if local.platform != self._platform:
+                text += f"; for the workers' variant, run `{engine.name} pull --platform {self._platform} {reference}`"
+            elif "@" not in reference and not reference.startswith("localhost/"):
                 text += f"; if its tag has moved in a registry, run `{engine.name} pull {reference}` first"
             self.progress.inform(text)
         else:
@@ -112,4 +122,5 @@ def _explain(error: IdunnoError, build: Build, inputs: str) -> None:
     text = build.masked(str(error)).replace(str(Path(inputs, "context")), str(build.context.root))
     if build.written is not None:
         text += "; `--dry-run` prints the Dockerfile, `--apt` adds a system package, and `--python` chooses the Python"
-    error.args = ("\n".join([text, *(f"warning: {line}" for line in (*build.project.warnings, *build.warnings))]),)
+    warnings = [*build.project.warnings, *build.warnings, *build.missed_in(text)]
+    error.args = ("\n".join([text, *(f"warning: {line}" for line in warnings)]),)

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.text import some_of
+from idunno.client.deploy.dropping import announce_dropped
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import Listener
 from idunno.features.secrets.client.deploying import late_variables_note
@@ -15,7 +16,6 @@ from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.runs.dropped import dropped_warning
 from idunno.models.runs.spec import RunSpec
 
 KEYS_SHOWN: Final = 12
@@ -30,10 +30,7 @@ def announce_plan(plan: VersionPlan, listener: Listener) -> None:
     if plan.spec.config:
         tell = listener.warn if plan.spec.overridden else listener.inform
         tell(settings_note(plan.request.model, plan.spec))
-    if plan.dropped:
-        listener.warn(dropped_warning(plan.request.model, plan.dropped, is_declared=plan.source.is_declared))
-        if listener.confirm_dropped is not None:
-            listener.confirm_dropped()
+    announce_dropped(plan.request.model, plan.dropped, listener, is_declared=plan.source.is_declared)
 
 
 def settings_note(model: str, spec: RunSpec) -> str:

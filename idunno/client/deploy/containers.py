@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -15,9 +14,12 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.containers.images import ImageMaker
 from idunno.client.containers.progress import Progress
+from idunno.client.containers.scratch import scratch_folder
 from idunno.client.deploy.container_choice import NO_GPU, remembered_note
+from idunno.client.deploy.dropping import announce_dropped, find_dropped
 from idunno.client.deploy.env_files import secrets_set_by
 from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
 from idunno.models.builds.build import Build
@@ -32,10 +34,21 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.projects.sending import CREDENTIALS, summary
+from idunno.models.runs.dropped import Dropped
+from idunno.models.runs.spec import RecordedFlags, run_spec
 
 
 def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path] = ()) -> ContainerPlan:
     """`expected`: the files of `--expect`. Raises InvalidArgument, OSError."""
+    try:
+        return _checked_plan(path, request, expected)
+    except InvalidArgument as error:
+        if note := remembered_note(request):  # its user may not have meant a container
+            error.args = (f"{note}.\n{error}",)
+        raise
+
+
+def _checked_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path]) -> ContainerPlan:
     options = replace(request.project, container=True, path=request.project.path or str(path))
     if request.api or request.choices:
         raise InvalidArgument(f"a container takes no {'--api' if request.api else request.choices}: omit that")
@@ -60,15 +73,18 @@ async def find_container(
     expected: Iterable[Path],
     listener: Listener,
     copies: AsyncExitStack,
-) -> tuple[FoundModel, str]:
-    """The version, whose archive lasts as long as `copies`, and its fingerprint."""
+) -> tuple[FoundModel, str, list[Dropped]]:
+    """The version, whose archive lasts as long as `copies`, its fingerprint, and the omitted
+    options that the listener has heard of."""
+    plan = await in_thread(container_plan, resolved.path, request, expected)
     if note := remembered_note(request):
         listener.inform(note)
-    plan = await in_thread(container_plan, resolved.path, request, expected)
     needs = stated_needs(plan, request)
     if not resolved.inherits_needs:
         needs = needs.before(machines.NOTHING)
     architecture = await machines.container_architecture(client, request.model, needs)
+    dropped = await _dropped_flags(client, plan, request)
+    announce_dropped(request.model, dropped, listener, is_declared=not resolved.inherits_needs)
 
     async def check_architecture(other: str) -> None:
         if other != architecture:  # some workers may have it
@@ -76,22 +92,25 @@ async def find_container(
 
     for text in _build_notes(plan.build) if plan.build else ():
         listener.inform(text)
-    scratch = Path(copies.enter_context(tempfile.TemporaryDirectory(prefix="idunno-", dir=_scratch_disk())))
+    scratch = copies.enter_context(scratch_folder())
     progress = Progress(listener.inform, listener.building)
     made = await ImageMaker(architecture, scratch, progress, client._deadline, check_architecture).make(plan)
     found = await in_thread(container_version, plan, made.image, made.fingerprint)
-    return found, await in_thread(version_fingerprint, plan, made.fingerprint)
+    return found, await in_thread(version_fingerprint, plan, made.fingerprint), dropped
+
+
+async def _dropped_flags(client: Base, plan: ContainerPlan, request: DeployRequest) -> list[Dropped]:
+    """They are known before a build, which may take long, or fail for the lack of one."""
+    found = await in_thread(container_version, plan, None)
+    flags = RecordedFlags(plan.options.access, request.needs, request.counts)
+    spec = await in_thread(run_spec, WEB, found.run_files, flags, plan.options.config)
+    return await find_dropped(client, await serving_version(client, request.model), found, spec, None)
 
 
 def version_fingerprint(plan: ContainerPlan, of_image: str) -> str:
     """It is known without a build. `of_image`: as in Container. Raises OSError."""
     choices = of_image, plan.options.route, sorted(plan.options.env.items()), recorded_flags(plan)
     return fingerprint_of_files(FoundModel(WEB, [*plan.files, made_file(ENTRY, ascii(choices).encode())]))
-
-
-def _scratch_disk() -> str | None:
-    """An archive may have gigabytes, and /tmp is often in memory."""
-    return "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
 
 
 def _build_notes(build: Build) -> Iterator[str]:

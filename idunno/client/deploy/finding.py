@@ -28,6 +28,7 @@ from idunno.features.secrets.client.deploying import Provisions
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.files import made_file
+from idunno.models.runs.dropped import Dropped
 from idunno.models.runs.options import ProjectOptions
 
 NO_PROJECT: Final = "a model of the hub, or a server"
@@ -43,6 +44,7 @@ class Source:
     origin: str = ""  # the `source` that the version records
     fingerprint: str = ""
     checks: Sequence[Check] = ()  # it serves only after these have passed
+    announced: Sequence[Dropped] = ()  # the omitted options that were told before a build
 
     @property
     def is_declared(self) -> bool:
@@ -80,8 +82,8 @@ async def find_source(
 
         expected = await asyncio.to_thread(expectation.table.files) if expectation else []
         request = replace(request, project=project)
-        found, fingerprint = await find_container(client, resolved, request, expected, listener, copies)
-        return Source(found, resolved, replace(project, container=True), resolved.source, fingerprint, checks)
+        found, fingerprint, dropped = await find_container(client, resolved, request, expected, listener, copies)
+        return Source(found, resolved, replace(project, container=True), resolved.source, fingerprint, checks, dropped)
     found = await find_files(client, resolved, replace(request, project=project), listener, copies)
     if expectation is not None:
         found = await asyncio.to_thread(expectation.table.withheld_from, found)

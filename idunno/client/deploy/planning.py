@@ -6,28 +6,26 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFound
+from idunno.base.errors import InvalidArgument, NotFound
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
+from idunno.client.deploy.dropping import find_dropped
 from idunno.client.deploy.env_files import check_hides_env_files
 from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest
-from idunno.client.serving.stored import serving_version, stored_spec
+from idunno.client.serving.stored import serving_version
 from idunno.client.sources import models as sources
 from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import check_variables
-from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.models.hosted.needs import StatedNeeds
-from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.runs.dropped import Dropped, dropped_counts, dropped_flags
+from idunno.models.runs.dropped import Dropped
 from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
-from idunno.models.runs.supplied import names_in, unsupplied
-from idunno.scheduler.api.applications import StoredModel
+from idunno.models.runs.supplied import unsupplied
 from idunno.scheduler.api.calls import GET_MODEL, GetModel
 
 
@@ -68,7 +66,9 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
     serving = await serving_version(client, request.model)
     await asyncio.to_thread(check_hides_env_files, found, serving, spec.config)
     choice = await replicas.choice_in_cluster(client, spec, serving, is_declared=source.is_declared)
-    dropped = [] if serving is None else await _dropped(client, serving, source, spec, choice.counts)
+    counts = None if source.is_declared else choice.counts  # in a cluster file, an omitted count means its default
+    dropped = await find_dropped(client, serving, found, spec, counts)
+    dropped = [one for one in dropped if one not in source.announced]
     return VersionPlan(request, checked, replace(source, found=found), spec, needs, choice, dropped)
 
 
@@ -80,31 +80,3 @@ async def _check_keeps_app(client: Base, model: str, found: FoundModel) -> None:
                 f"{model} is a web app, and this would replace it by a model of kind {found.runtime}. If you want that, "
                 f"deploy the model's file, or name the app in {IGNORE}. To serve the app:\n\n{found.app_commands}"
             )
-
-
-async def _dropped(
-    client: Base, serving: StoredModel, source: Source, spec: RunSpec, counts: WorkerCounts
-) -> list[Dropped]:
-    try:
-        old = await stored_spec(client, serving, spec.config)
-    except IdunnoError:  # this deploy replaces files that are lost
-        return []
-    env_file = await asyncio.to_thread(_former_env_file, source.found, serving)
-    dropped = dropped_flags(old, spec, env_file)
-    if not source.is_declared:  # in a cluster file, an omitted count means its default
-        dropped += dropped_counts(old.flags.counts, counts, spec.config.counts)
-    if dropped:
-        try:
-            await client._check_upgraded(CONFIG_SINCE, "a setting")
-        except Incompatible:
-            return [one._replace(is_setting=False) for one in dropped]
-    return dropped
-
-
-def _former_env_file(found: FoundModel, serving: StoredModel) -> str:
-    """A version records only the names in its file. The project's own counts if it has them all."""
-    path = found.unused_env_file
-    with suppress(OSError):
-        if path is not None and names_in(path).issuperset(serving.access.env_file):
-            return str(path)
-    return "FILE"

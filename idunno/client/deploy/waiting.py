@@ -17,6 +17,7 @@ from idunno.client.serving.signatures import deploy_notices
 from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client.gate import Gate
 from idunno.features.refusals.client import warn_of_refusals
+from idunno.models.builds.places import IMAGE, archive_in, is_image
 from idunno.models.kinds import FoundModel
 from idunno.models.runs.options import ProjectOptions
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, ModelInfo
@@ -85,6 +86,8 @@ def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptio
     """Add what the version lacked to the error, and end it with the command to try next."""
     pythons = [text for text in found.other_pythons if text not in str(error)]
     lines = [f"warning: {text}" for text in (*pythons, *found.warnings)]
+    if is_image(project.path) and "model.toml" in str(error):
+        lines.insert(0, _place_of_toml(project.path))
     project = replace(project, env_file=project.env_file or found.unused_env_file)
     relaxed = project.relaxed(str(error), found.app_commands)
     if relaxed and found.app_commands:
@@ -95,6 +98,15 @@ def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptio
         lines.append(project.deploy_command())
     if lines:
         error.args = ("\n".join([str(error), "", *lines]),)
+
+
+def _place_of_toml(image: str) -> str:
+    if (archive := archive_in(image)) is not None:
+        return f"the model.toml of this image is the file {archive.with_suffix('.toml')}"
+    return (
+        "to give this image a model.toml, put that into a new folder, beside a Dockerfile with the one line "
+        f"`FROM {image.removeprefix(IMAGE)}`, and deploy the folder with `--container`"
+    )
 
 
 def _why(info: ModelInfo) -> str:

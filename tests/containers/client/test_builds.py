@@ -154,3 +154,12 @@ def test_dockers_client_builds_too(client, call, engine, project, monkeypatch):
         finally:
             service.terminate()
     assert call() == "one"
+
+
+def test_a_forgotten_option_is_told_once_and_before_the_build(client, project):
+    client.deploy("built", project, container=True, port=8080)
+    told = []
+    client.deploy("built", project, told=told.append)
+    warning, build = (line for line in told if "repeat `--port 8080`" in line or "building the image" in line)
+    assert "--port" in warning
+    assert "building" in build

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import os
+import tempfile
 
 import pytest
 
-from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.errors import InvalidArgument, ModelFailed, Unavailable
 from idunno.client.connection.base import Deadline
 from idunno.client.containers.engine import BuiltImages, Engine, find_engine
 from idunno.client.containers.processes import run_command
 from idunno.client.containers.progress import REMINDER_S, Progress
+from idunno.client.containers.scratch import remove_abandoned, scratch_folder
+from idunno.client.deploy.waiting import explain_failure
+from idunno.models.kinds import FoundModel
+from idunno.models.runs.options import ProjectOptions
+from idunno.models.timeouts import how_to_raise
 from tests.containers.engine import write_files
 
 
@@ -68,3 +74,30 @@ async def test_a_script_sees_the_steps_and_a_sign_of_life():
             on_line(line)
         await asyncio.sleep(REMINDER_S + 1)
     assert told == ["building", "  STEP 2/3: RUN pip", "  #5 [2/3] RUN pip", "  after 30 s: Collecting torch"]
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("known", ["--load", "--label"])
+async def test_docker_loads_the_image_if_it_knows_that_flag(install, known):
+    install(docker=f'[ "$2" = --help ] && echo "  {known}  text" || echo "$@"')
+    lines = []
+    await Engine("docker", "linux/amd64").build(BuiltImages("t"), ["."], "linux/amd64", Deadline(60, 60), lines.append)
+    assert ("--load" in lines[0]) == (known == "--load")
+
+
+def test_only_the_folders_of_killed_deploys_are_removed(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    write_files(tmp_path, dict.fromkeys(["idunno-image-a/lock", "idunno-image-a/b/c", "idunno-image-mine/a"], ""))
+    (tmp_path / "idunno-image-a/b").chmod(0o555)
+    with scratch_folder() as living:
+        assert remove_abandoned() == ["idunno-image-a"]
+        assert (living / "lock").exists()
+    assert os.listdir(tmp_path) == ["idunno-image-mine"]
+
+
+@pytest.mark.parametrize(("path", "way"), [("image:a/b:1", "`FROM a/b:1`"), ("image:./a.tar", "a.toml")])
+def test_a_slow_image_is_told_where_its_timeout_goes(path, way):
+    error = ModelFailed(how_to_raise("load_timeout"))
+    explain_failure(error, FoundModel("web", []), ProjectOptions(path=path))
+    assert way in str(error)
