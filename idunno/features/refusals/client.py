@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+import posixpath
+import re
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -11,8 +13,10 @@ from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base
 from idunno.client.serving.stored import serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
+from idunno.models.hosted.access import Access
 from idunno.models.hosted.changed_files import REMEDY, listed
 from idunno.models.hosted.config import NO_CONFIG
+from idunno.models.kinds.launch import RUNSERVER, Launch, Start
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.remedies import PROGRAMS, lacks_in
 from idunno.scheduler.api.calls import ByModel
@@ -72,17 +76,35 @@ async def container_advice(client: Base, model: str, warnings: Sequence[str]) ->
     if (stored := await serving_version(client, model)) is None:
         return []
     spec = await stored_spec(client, stored, NO_CONFIG)
-    access = spec.flags.access
-    options = ProjectOptions(
+    files = {file.path for file in stored.files}
+    command = container_options(model, spec.launch, spec.flags.access, files).deploy_command()
+    return [f"In a container, it gets {PROGRAMS}. In its project's folder, run this with your other options:", command]
+
+
+def container_options(model: str, launch: Launch, access: Access, files: Collection[str]) -> ProjectOptions:
+    """The options that a stored web app records. A Dockerfile says itself which app starts."""
+    start = launch.start or Start()
+    sources = [*files, *start.pythons, *(line.partition(": ")[0] for line in start.differences)]
+    has_dockerfile = any(re.search("(?i)(docker|container)file", name) for name in sources)
+    return ProjectOptions(
         model=model,
         path=".",
         container=True,
-        route=spec.launch.route,
-        env=spec.launch.env,
+        web="" if has_dockerfile or start.server == RUNSERVER else _app_by_file(launch, files),
+        route=launch.route,
+        env=launch.env,
         env_file=Path(".env") if access.env_file else None,
         access=access,
     )
-    return [f"In a container, it gets {PROGRAMS}. In its project's folder, run:", options.deploy_command()]
+
+
+def _app_by_file(launch: Launch, files: Collection[str]) -> str:
+    """As `--web` takes it. Several folders may have a module of the same name."""
+    module, _, expression = launch.app.partition(":")
+    stems = [posixpath.join(folder, *module.split(".")) for folder in launch.import_path]
+    names = [stem + ending for stem in stems for ending in ("/__init__.py", ".py")]
+    file = next((name for name in names if name in files), module)
+    return f"{file}:{expression}" if expression else file
 
 
 def _changed(report: VersionReport) -> str:

@@ -87,7 +87,8 @@ class Build:
         """The same for the same sources, whatever their bases are now. Raises OSError."""
         service = self.project.service or Recipe("", "service")
         choices = service.build_target, service.build_arguments, service.entrypoint, service.command
-        return blake3(ascii((self.text, choices, self.context.digest())).encode()).hexdigest(16)
+        text = self.written.portable_text if self.written else self.text
+        return blake3(ascii((text, choices, self.context.digest())).encode()).hexdigest(16)
 
     def prepare(self, scratch: Path) -> list[str]:
         """Fill a private folder, and return the arguments of `build`. Raises OSError."""

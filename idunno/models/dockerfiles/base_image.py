@@ -37,7 +37,7 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
     declared |= declared_pythons(project.folder, joined(serving.places[0], "_"))
     declared |= listing.pythons
     implied = {name: ">=3.12" for name in serving.modules if has_newer_syntax(project.folder, name)}
-    implied |= dict(_limits_of_pins([*listing.packages, *listing.preferred]))
+    implied |= dict(_limits_of_pins(listing.requirements))
 
     allowed = [f"3.{minor}" for minor in sorted(_MINORS, key=lambda minor: abs(minor - sys.version_info.minor))]
     reason = ""
@@ -67,6 +67,17 @@ def _limits_of_pins(lines: Sequence[str]) -> Iterator[tuple[str, str]]:
             firsts = libraries.FIRST_WHEELS.get(library_of(name_of(line)), ())
             if later := [at for at, first in enumerate(firsts) if [*numbers_of(pin[1]), 0] < numbers_of(first)]:
                 yield line, f"<3.{8 + later[0]}"
+
+
+def has_only_wheels(listing: Listing, python: str) -> bool:
+    """Whether all packages are known to install on that Python without a compiler."""
+    if listing.tool or any(line.startswith("-") or "://" in line for line in listing.pip.lines):
+        return False
+    compiled = [line for line in listing.requirements if name_of(line) not in libraries.PORTABLE]
+    if any(name_of(line) not in libraries.FIRST_WHEELS or re.search("[<~*;]", line) for line in compiled):
+        return False
+    minor = numbers_of(python)[1]
+    return minor >= 9 and all(pythons.allows(limit, f"3.{minor}") for _, limit in _limits_of_pins(compiled))
 
 
 def system_packages(project: Project, serving: Serving, listing: Listing) -> list[str]:

@@ -17,7 +17,7 @@ from idunno.base.text import some_of
 from idunno.models.dockerfiles.project import Project
 from idunno.models.dockerfiles.syntax import SECRETS
 from idunno.models.requirements import indexes
-from idunno.models.requirements.pip_settings import FILE_VARIABLES, pip_settings
+from idunno.models.requirements.pip_settings import DEFAULTS, FILE_VARIABLES, pip_settings
 
 INDEX: Final = "index"
 """The id of the secret that is a shell script, and sets the variables."""
@@ -70,8 +70,8 @@ def index_access(project: Project, lists: str, environment: Mapping[str, str]) -
         entries = (f"machine {host} login {user} password {word}\n" for host, (user, word) in logins.items())
         access.secrets["netrc"] = "".join(entries).encode()
         variables["NETRC"] = f"{SECRETS}/netrc"
-    exports = (f"export {name}={shlex.quote(value)}\n" for name, value in (variables | named).items())
-    access.secrets = {INDEX: "".join(exports).encode(errors="surrogateescape"), **access.secrets}
+    if exports := [f"export {name}={shlex.quote(value)}\n" for name, value in (variables | named).items()]:
+        access.secrets = {INDEX: "".join(exports).encode(errors="surrogateescape"), **access.secrets}
 
     access.hidden.update(credentials_in(urls), named.values(), (word for _, word in logins.values()))
     access.hidden.update(value for name, value in variables.items() if name.endswith("PASSWORD"))
@@ -95,6 +95,9 @@ def _reachable(project: Project, settings: Mapping[str, str]) -> dict[str, str]:
     variables = {
         name: one for name, one in settings.items() if name not in (*FILE_VARIABLES, "PIP_CERT", "PIP_CLIENT_CERT")
     }
+    for key, value in DEFAULTS.items():  # a worker's impatience does not suit a build
+        if variables[f"PIP_{key.upper()}"] == value:
+            del variables[f"PIP_{key.upper()}"]
     local: list[str] = []
     for name in _PLACES:
         places = variables.pop(name, "").split()

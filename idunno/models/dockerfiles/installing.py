@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
+import re
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -24,9 +25,12 @@ from idunno.models.requirements.lines import name_of
 TORCH_INDEX: Final = "https://download.pytorch.org/whl/cpu"
 INLINE_MAX: Final = 30
 """Of the packages on a command line. More go into a file."""
+READ_INDEX: Final = f"if [ -f {SECRETS}/{INDEX} ]; then . {SECRETS}/{INDEX}; fi"
 VENV: Final = "/opt/venv"
 TOOLS: Final = "/opt/tools"
 """An installer has an environment of its own, because its dependencies are not the project's."""
+_SECRET_IN_URL: Final = re.compile(r"[^-].*://[^/]*/.*[?$]")
+"""pip records a package's URL without its login, but with a token in its path or query."""
 _NO_COMPILER: Final = r"\b(gcc|cc|compilers?)\b|[gc]\+\+|CMAKE_C"
 
 
@@ -41,7 +45,9 @@ class Installation:
     """The project's files that have credentials."""
 
 
-def installation(project: Project, serving: Serving, listing: Listing, access: IndexAccess) -> Installation:
+def installation(
+    project: Project, serving: Serving, listing: Listing, access: IndexAccess, *, may_lack_compiler: bool
+) -> Installation:
     """Raises InvalidArgument."""
     done = Installation(withheld=[name for name, text in listing.texts.items() if any(credentials_in(text))])
     if done.withheld and listing.tool:
@@ -58,10 +64,21 @@ def installation(project: Project, serving: Serving, listing: Listing, access: I
     commands = _by_tool(listing, done) if listing.tool else _by_pip(project, listing, done)
     if listing.added and listing.is_closed:
         commands += ["pip list --format=freeze >/tmp/pins", f"pip install -c /tmp/pins {shlex.join(listing.added)}"]
-    if commands or needed:
-        cleanup = f"rm -rf /tmp/* /root/.cache{f' {TOOLS}' if needed and not runners else ''}"
-        steps = [*setup, *_with_compiler(commands), cleanup]
-        done.before.append(run_with_index(steps, [*access.secrets, *done.lists]))
+    if any(credentials_in(" ".join(commands))):
+        raise InvalidArgument("a package's URL has credentials, which would be in the image: move them to ~/.netrc")
+    leftovers = ["/tmp/*", "/root/.cache"] if needed else []
+    if needed and not runners:
+        leftovers.append(TOOLS)
+    if commands and may_lack_compiler:
+        done.before.append("# If the install fails for lack of a compiler, it is repeated with one.")
+        commands = _with_compiler(commands)
+        leftovers = leftovers or ["/tmp/*"]
+    if any(map(_SECRET_IN_URL.match, listing.pip.lines)):
+        leftovers.append(f"{VENV if needed else '/usr/local'}/lib/python3*/*-packages/*/direct_url.json")
+    if leftovers:
+        commands.append(f"rm -rf {' '.join(leftovers)}")
+    if commands:
+        done.before.append(run_with_index([*setup, *commands], [*access.secrets, *done.lists]))
     if listing.pip.own:
         done.after.append(run_with_index(_own_packages(project, listing), list(access.secrets)))
     return done
@@ -69,7 +86,9 @@ def installation(project: Project, serving: Serving, listing: Listing, access: I
 
 def run_with_index(commands: Sequence[str], secrets: Sequence[str]) -> str:
     """The Dockerfile also builds without the secret, for a user who keeps it."""
-    return syntax.run([f"if [ -f {SECRETS}/{INDEX} ]; then . {SECRETS}/{INDEX}; fi", *commands], secrets)
+    if INDEX in secrets:
+        commands = [READ_INDEX, *commands]
+    return syntax.run(commands, secrets)
 
 
 def _environment(needed: Sequence[str]) -> str:
@@ -99,7 +118,12 @@ def _by_pip(project: Project, listing: Listing, done: Installation) -> list[str]
         is_plain = not (done.withheld or any(line.startswith("-") or " --" in line or "$" in line for line in lines))
         words = lines if is_plain and len(lines) <= INLINE_MAX else ["-r", _as_secret(lines, done)]
         words += ["-c", _as_secret(pip.constraints, done)] if pip.constraints and lines else []
-    words += [] if listing.is_closed else listing.added
+    if not listing.is_closed:
+        words += [line for line in listing.added if line not in map(name_of, listing.saved)]
+    if listing.saved:
+        words += _as_wheels(listing.saved)
+        how = "if that cannot be installed, choose another `--python`, or pin another release"
+        project.notes.append(f"it gets {', '.join(listing.saved)}, which saved its model files; {how}")
     if not words:
         return []
     done.before += syntax.copy(copied)
@@ -107,9 +131,14 @@ def _by_pip(project: Project, listing: Listing, done: Installation) -> list[str]
     if not listing.preferred:
         return [command]
     preferred = ", ".join(listing.preferred)
-    project.notes.append(f"for its model files or older code, it gets {preferred} if that resolves: a pin makes sure")
-    binary = ",".join(dict.fromkeys(map(name_of, listing.preferred)))
-    return [f"{{ {command} {shlex.join([f'--only-binary={binary}', *listing.preferred])} || {command}; }}"]
+    project.notes.append(f"for its older packages or code, it gets {preferred} if that resolves: a pin makes sure")
+    return [f"{{ {command} {shlex.join(_as_wheels(listing.preferred))} || {command}; }}"]
+
+
+def _as_wheels(lines: Sequence[str]) -> list[str]:
+    """pip's arguments. An old release would compile for minutes, and then mostly fail."""
+    names = dict.fromkeys(map(name_of, lines))
+    return [f"--only-binary={','.join(names)}", *lines]
 
 
 def _as_secret(lines: Sequence[str], done: Installation) -> str:
@@ -134,8 +163,6 @@ def _torch_index(project: Project, listing: Listing) -> list[str]:
 
 def _with_compiler(commands: Sequence[str]) -> list[str]:
     """Only the installer finds out whether a package needs a compiler, which takes 300 MB."""
-    if not commands:
-        return []
     update, install, clean = syntax.apt_install([libraries.COMPILER])
     return [
         f"packages() {{ {' && '.join(commands)}; }}",

@@ -66,6 +66,9 @@ VARIABLES: Final = {
 """A container has no network for telemetry, and no terminal for a prompt."""
 BESIDE: Final = {
     r"gradio==([34]|5\.\d)\.": ("huggingface-hub<1", "pydantic<2.11", "starlette<1"),
+    r"flask==[01]\.": ("jinja2<3.1", "itsdangerous<2.1", "werkzeug<2.1", "markupsafe<2.1"),
+    r"pandas==(1\.|2\.0\b|2\.1\.[01]\b)|scikit-learn==1\.([0-2]|3\.0)\b|torch==(1\.|2\.[0-2]\b)": ("numpy<2",),
+    r"(pandas|scikit-learn)==0\.": ("numpy<1.24",),
     r"flask==2\.[0-2]\b": ("werkzeug<3",),
     r"gunicorn==(19|20)\.": ("setuptools<81",),
 }
@@ -74,6 +77,11 @@ BESIDE: Final = {
 _WITH_TORCH: Final = """torch torchvision torchaudio sentence-transformers ultralytics openai-whisper whisper whisperx
 easyocr timm accelerate lightning pytorch-lightning fastai peft docling speechbrain flair stanza open-clip-torch"""
 WITH_TORCH: Final = frozenset(_WITH_TORCH.split())
+
+_PORTABLE: Final = """flask flask-cors jinja2 werkzeug itsdangerous markupsafe click fastapi starlette pydantic uvicorn
+gunicorn waitress django djangorestframework requests httpx joblib python-multipart python-dotenv six"""
+PORTABLE: Final = frozenset(_PORTABLE.split())
+"""Common packages that install without a C compiler, in any release."""
 
 FIRST_WHEELS: Final = {
     "numpy": ("1.17.3", "1.19.3", "1.21.2", "1.23.2", "1.26.0", "2.1.0", "2.3.2"),

@@ -32,6 +32,7 @@ from idunno.models.starts import programs
 
 _GIT: Final = re.compile(r"""\bgit\+\w+://|\bgit"? *[=:] *["']|type = "git\"""")
 _READS_METADATA: Final = re.compile(r"importlib[._]metadata|importlib import .*metadata|pkg_resources")
+_PIN: Final = re.compile(r"[^;=]*== *([\w.*]+)(\+\w+)? *(;|$)")
 _OF_CONDA: Final = {"pytorch": "torch", "opencv": "opencv-python-headless", "py-xgboost": "xgboost"}
 
 
@@ -49,15 +50,21 @@ class Listing:
     packages: list[str] = field(default_factory=list)
     """The listed ones, without URLs and hashes."""
     added: list[str] = field(default_factory=list)
+    saved: list[str] = field(default_factory=list)
+    """The releases that saved the model files, where the list leaves the choice open."""
     preferred: list[str] = field(default_factory=list)
-    """The releases to take if the list allows them."""
+    """What older code needs, and gets if that resolves."""
     pythons: dict[str, str] = field(default_factory=dict)
     texts: dict[str, str] = field(default_factory=dict)
     """The content of each list, by its name."""
 
     @property
+    def requirements(self) -> list[str]:
+        return list(filter(None, [*self.packages, *self.added, *self.saved]))
+
+    @property
     def names(self) -> set[str]:
-        return set(map(name_of, [*self.packages, *self.added]))
+        return set(map(name_of, self.requirements))
 
     @property
     def needs_git(self) -> bool:
@@ -91,7 +98,7 @@ def list_packages(project: Project, serving: Serving) -> Listing:
     _add_own_package(project, serving, listing)
     if not listing.is_closed:
         with reading(found.chosen or folder.root):
-            listing.preferred = list(dict.fromkeys(_preferred(listing, found)))
+            _choose_releases(listing, found)
     project.warnings.extend(_mismatches(listing, found))
     return listing
 
@@ -235,6 +242,8 @@ def _add_lacking(
     if project.manifest.source == "README.md":  # every Space has these
         known |= {name: name_of(name) for name in ("spaces", "datasets", "huggingface_hub")}
     needed = {known[name] for name in found.imported if name in known} | set(_servers(serving))
+    if "keras" in needed - listed and not (needed | listed) & {"tensorflow", "torch", "jax"}:
+        needed.add("tensorflow")  # Keras declares no backend
     if lacking := sorted(unselected.get(name, name) for name in needed if library_of(name) not in listed):
         listing.added += lacking
         project.notes.append(f"added, because the project uses them and does not list them: {', '.join(lacking)}")
@@ -275,20 +284,25 @@ def _add_own_package(project: Project, serving: Serving, listing: Listing) -> No
 def _mismatches(listing: Listing, found: Survey) -> Iterator[str]:
     """Another release may load a model file and predict differently."""
     for release, names in saved_releases(found.models).items():
-        lines = [line for line in listing.packages if library_of(name_of(line)) == release.package]
-        pins = [pin[1] for line in lines if (pin := re.match(r"[^;=]*== *([\w.]+) *(;|$)", line))]
-        if pins and not any(fnmatchcase(one, release.version) for pin in pins for one in (pin, f"{pin}.0")):
-            saved = f"{release.package} {release.version} has saved {some_of(names)}"
-            yield f"{saved}, but {listing.file} has {pins[0]}: pin that release, or train the model again"
+        lines = [line for line in listing.requirements if library_of(name_of(line)) == release.package]
+        pins = [pin[1] for line in lines if (pin := _PIN.match(line))]
+        if not lines or any(fnmatchcase(one, release.version) for pin in pins for one in (pin, f"{pin}.0")):
+            continue
+        saved = f"{release.package} {release.version} has saved {some_of(names)}"
+        installed = f"gets {pins[-1]}" if pins else "may get another release"
+        yield f"{saved}, but the image {installed}: pin {release.package}{release.specifier}, or train the model again"
 
 
-def _preferred(listing: Listing, found: Survey) -> Iterator[str]:
-    """The releases that saved the model files, and those that old code needs."""
-    lines = list(filter(None, [*listing.packages, *listing.added]))
-    groups = [group for group in preferences_for(found.models, lines) if name_of(group[0]) in listing.names]
-    wanted = [line.removeprefix(CONSTRAINT) for group in groups for line in group]
-    wanted += [OUTDATED[name] for name in sorted(found.imported & OUTDATED.keys())]
-    for pin, beside in libraries.BESIDE.items():
-        wanted += beside if any(re.match(pin, line.lower()) for line in lines) else ()
-    pinned = {name_of(line) for line in lines if "==" in line}
-    return (line for line in wanted if name_of(line) not in pinned)
+def _choose_releases(listing: Listing, found: Survey) -> None:
+    """Sets `saved` and `preferred`."""
+    wanted = [OUTDATED[name] for name in sorted(found.imported & OUTDATED.keys())]
+    for release, *beside in preferences_for(found.models, listing.requirements):
+        if name_of(release) in listing.names and ".dev" not in release:  # no index has such a build
+            listing.saved.append(release)
+            wanted += [line.removeprefix(CONSTRAINT) for line in beside]
+    lines = [line.lower().replace(" ", "") for line in (*listing.packages, *listing.added)]
+    for pin, needs in libraries.BESIDE.items():
+        if any(re.match(pin, line) for line in lines):
+            wanted += needs
+    pinned = {name_of(line) for line in listing.requirements if _PIN.match(line)}
+    listing.preferred = [line for line in dict.fromkeys(wanted) if name_of(line) not in pinned]

@@ -203,7 +203,7 @@ def _of_app(project: Project, app: App) -> Serving:
         modules = list(dict.fromkeys([*modules, *scripts.reached(folder, script or app.file)]))
     else:
         line = _server_line(project, app, launch, modules)
-    path = [*launch.path, launch.directory] if launch.path else []
+    path = launch.import_path if launch.path else ()
     return Serving(_in_shell(line), modules, launch.directory, path, choice.server.workers if script else 0)
 
 
@@ -244,8 +244,10 @@ def _server_line(project: Project, app: App, launch: Launch, modules: Sequence[s
     if manage and "django" in folder.text(manage) and not project.options.web:  # it also serves static files
         return f"python {shlex.quote(_relative(manage, launch.directory))} runserver --noreload $PORT"
     if is_importable and is_asgi and "(" not in app.expression.removesuffix("()"):
-        factory = " --factory" if app.expression.endswith("()") else ""
-        return f"uvicorn {shlex.quote(launch.app.removesuffix('()'))}{factory} --port $PORT"
+        flags = " --factory" if app.expression.endswith("()") else ""
+        if launch.import_path[0] != launch.directory:  # which uvicorn would search first
+            flags += f" --app-dir {shlex.quote(in_app(launch.import_path[0]))}"
+        return f"uvicorn {shlex.quote(launch.app.removesuffix('()'))}{flags} --port $PORT"
     if is_importable and not is_asgi and "." not in app.expression.partition("(")[0]:
         return f"gunicorn {target} --bind 127.0.0.1:$PORT --threads {THREADS} --timeout 0"
 
@@ -292,7 +294,7 @@ def _of_server(project: Project, server: OwnServer, declared: Sequence[Recipe]) 
         line = shlex.join(["python", "-c", f"__import__({module!r}, fromlist=['demo']).demo.launch()"])
     else:
         line = _script_line(server.file, launch)
-    return Serving(_in_shell(line), modules, launch.directory, [*launch.path, launch.directory] if launch.path else [])
+    return Serving(_in_shell(line), modules, launch.directory, launch.import_path if launch.path else ())
 
 
 def _last_service(folder: Folder, module: str) -> str:

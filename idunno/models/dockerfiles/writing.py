@@ -13,9 +13,9 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models.dockerfiles import libraries, syntax
-from idunno.models.dockerfiles.base_image import choose_python, system_packages
+from idunno.models.dockerfiles.base_image import choose_python, has_only_wheels, system_packages
 from idunno.models.dockerfiles.index_access import INDEX, IndexAccess, index_access
-from idunno.models.dockerfiles.installing import installation, run_with_index
+from idunno.models.dockerfiles.installing import READ_INDEX, installation, run_with_index
 from idunno.models.dockerfiles.layers import data_layers, other_names
 from idunno.models.dockerfiles.listing import Listing, list_packages
 from idunno.models.dockerfiles.manifests import manifest_of
@@ -32,6 +32,7 @@ from idunno.models.starts.credentials import is_credential, redacted
 
 NAMED_MAX: Final = 50
 """Of the files and folders of code that are copied by name."""
+_OF_THIS_MACHINE: Final = re.compile(rf"--mount=type=secret,\S+ (\\\n +)?|{re.escape(READ_INDEX)} \\\n && ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,11 @@ class WrittenDockerfile:
     """The content of each build secret, by its id."""
     hidden: tuple[str, ...] = field(repr=False)
     """The credentials among them, which the build's output must not show."""
+
+    @property
+    def portable_text(self) -> str:
+        """Without what depends on this machine's settings for pip, to compare two builds."""
+        return _OF_THIS_MACHINE.sub("", self.text)
 
 
 def write_dockerfile(
@@ -71,9 +77,12 @@ def write_dockerfile(
 def _written(project: Project) -> WrittenDockerfile:
     serving = choose_serving(project)
     listing = list_packages(project, serving)
-    base = f"python:{choose_python(project, serving, listing)}-slim"
+    python = choose_python(project, serving, listing)
+    base = f"python:{python}-slim"
+    debian = system_packages(project, serving, listing)
+    may_lack_compiler = libraries.COMPILER not in debian and not has_only_wheels(listing, python)
     access = index_access(project, "\n".join(listing.texts.values()), os.environ)
-    packages = installation(project, serving, listing, access)
+    packages = installation(project, serving, listing, access, may_lack_compiler=may_lack_compiler)
     withheld = [name for name in packages.withheld if name in project.context]
     layers = data_layers(project.context, withheld)
     apart = [*withheld, *(name for layer in layers for name in layer)]
@@ -83,7 +92,7 @@ def _written(project: Project) -> WrittenDockerfile:
         *([] if code else _code_stage(base, apart)),
         f"FROM {base}",
         "ENV PYTHONUNBUFFERED=1 PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore",
-        *_system_layer(system_packages(project, serving, listing), access),
+        *_system_layer(debian, access),
         syntax.workdir(""),
         *packages.before,
         *(line for layer in layers for line in syntax.copy(layer)),

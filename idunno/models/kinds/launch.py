@@ -42,6 +42,11 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     start: Start | None = None  # None: it is no web app, or release 0.5.0 has stored it
     container: Container | None = None  # None: it runs in the sandbox
 
+    @property
+    def import_path(self) -> tuple[str, ...]:
+        """Its folders on sys.path, in their order."""
+        return self.path if self.directory in self.path else (self.directory, *self.path)
+
 
 class _Entry(msgspec.Struct):
     launch: Launch = msgspec.field(default_factory=Launch)

@@ -19,12 +19,17 @@ from idunno.cli.common.running import run
 from idunno.client.deploy.container_hint import HINTS, ContainerHint
 from idunno.client.deploy.dry_run import dry_run
 from idunno.client.deploy.request import DeployRequest
+from idunno.features.refusals.client import container_options
+from idunno.models.builds.build import plan_build
 from idunno.models.dockerfiles.layers import LAYERS_MAX, data_layers
 from idunno.models.dockerfiles.writing import WrittenDockerfile, write_dockerfile
+from idunno.models.hosted.access import NO_ACCESS
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import launch_in
 from idunno.models.runs.options import ProjectOptions
 from idunno.worker.environments.pip_process import ONLY_WHEELS
 from tests.containers.engine import write_files
-from tests.unit.models.projects.finding import PREDICT, Files, _in_a_project  # noqa: F401
+from tests.unit.models.projects.finding import PREDICT, Files, _in_a_project, contents, find  # noqa: F401
 
 FLASK = "from flask import Flask\napp = Flask(__name__)\n"
 FASTAPI = "from fastapi import FastAPI\napp = FastAPI()\n"
@@ -78,7 +83,7 @@ def test_the_command_is_the_projects_or_its_frameworks(files: Files, command: st
 def test_a_command_brings_its_server_and_its_workers() -> None:
     written = write({"a.py": FASTAPI}, command="gunicorn -w 3 --worker-class=uvicorn.workers.UvicornWorker a:app")
     assert written.workers == 3
-    assert "pip install fastapi gunicorn uvicorn;" in written.text
+    assert "pip install fastapi gunicorn uvicorn\n" in written.text
 
 
 @pytest.mark.parametrize(
@@ -113,6 +118,10 @@ def test_the_python_is_the_declared_one(files: Files, python: str) -> None:
         ({"pyproject.toml": '[project]\ndependencies = ["flask>2"]'}, "install 'flask>2' gunicorn"),
         ({"pyproject.toml": '[tool.poetry.dependencies]\nflask = "^3"'}, "poetry install"),
         ({"Pipfile": '[packages]\nflask = "*"'}, "pipenv install"),
+        ({"requirements.txt": "Flask == 1.0.2"}, "'jinja2<3.1'"),
+        ({"requirements.txt": "pandas==2.0.1"}, "'numpy<2'"),
+        ({"app.py": f"import keras\n{FLASK}"}, "keras tensorflow"),
+        ({"requirements.txt": "a @ https://example.com/a.zip?token=b"}, "/direct_url.json"),
     ],
 )
 def test_each_kind_of_list_is_installed_before_the_code(files: Files, expected: str) -> None:
@@ -145,6 +154,11 @@ def test_what_the_image_lacks_is_named(files: Files, warning: str) -> None:
         ({"a.py": GRADIO, "b.py": GRADIO}, {}, "idunno deploy churn . --web b.py --container"),
         (APP | {"requirements.txt": "-r gone.txt"}, {}, "does not exist"),
         (APP | {"requirements.txt": "-e ../other"}, {}, "which the build does not get"),
+        (
+            APP | {"bentofile.yaml": "python: {packages: ['a @ https://me:pw@example.com/a.zip']}"},
+            {"web": "app:app"},
+            "credentials",
+        ),
         ({"bentofile.yaml": "- a"}, {}, "cannot be read"),
         ({"bentofile.yaml": "python: {packages: [[a]]}"}, {}, "cannot be read"),
         ({"app.py": FLASK, "pyproject.toml": '[project]\ndependencies = ["a\\nRUN id"]'}, {}, "control character"),
@@ -155,12 +169,37 @@ def test_bad_input_is_refused(files: Files, options: dict[str, Any], why: str) -
         write(files, **options)
 
 
-def test_the_release_that_saved_a_model_is_preferred_and_another_pin_is_named() -> None:
-    model = pickle.dumps({"module": "sklearn.tree", "_sklearn_version": "1.7.2"})
-    files: Files = {"app.py": f"{FLASK}open('m.pkl')", "m.pkl": model, "requirements.txt": "scikit-learn"}
-    assert "scikit-learn==1.7.2" in write(files).text
-    assert write({"requirements.txt": "scikit-learn==1.7.2"}).warnings == []
-    assert "1.7.2 has saved m.pkl" in write({"requirements.txt": "scikit-learn==1.6.0"}).warnings[0]
+def saved_by(release: str) -> Files:
+    model = pickle.dumps({"module": "sklearn.tree", "_sklearn_version": release})
+    return {"app.py": f"{FLASK}open('m.pkl')", "m.pkl": model}
+
+
+def test_no_attempt_to_install_does_without_the_release_that_saved_a_model() -> None:
+    written = write({**saved_by("1.2.2"), "requirements.txt": "scikit-learn"})
+    assert written.text.count("scikit-learn==1.2.2") == written.text.count("pip install") == 2
+    assert written.warnings == write({"requirements.txt": "scikit-learn==1.2.2"}).warnings == []
+
+
+@pytest.mark.parametrize(
+    ("release", "files"),
+    [
+        ("1.7.2", {"requirements.txt": "scikit-learn==1.6.0"}),
+        ("1.7.2", {"requirements.txt": "scikit-learn<1.7"}),
+        ("1.7.2", {"Pipfile": '[packages]\nscikit-learn = "*"'}),
+        ("1.7.dev0", {"requirements.txt": "scikit-learn"}),
+    ],
+)
+def test_another_release_than_the_saving_one_is_named(release: str, files: Files) -> None:
+    assert f"{release} has saved m.pkl" in write({**saved_by(release), **files}).warnings[0]
+
+
+def test_a_plain_project_gets_a_plain_dockerfile(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in os.environ if name.lower().endswith(("_proxy", "_cainfo"))]:
+        monkeypatch.delenv(name)
+    lines = write(APP | {"requirements.txt": "flask\ngunicorn\nnumpy==2.3.2"}).text.splitlines()
+    assert lines[3:-1] == ["COPY requirements.txt ./", "RUN pip install -r requirements.txt", "COPY . ."]
+    for line in ("netifaces", "numpy==1.19.5", "numpy<1.20"):
+        assert "build-essential" in write({"requirements.txt": line}, python="3.11").text
 
 
 def test_a_command_stays_text() -> None:
@@ -181,6 +220,14 @@ def test_the_index_is_a_secret_without_this_machines_paths(monkeypatch: pytest.M
         assert word not in repr(written)
     assert "/only/here" not in secrets
     assert "pw2" not in secrets
+
+
+def test_a_machines_index_makes_no_other_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    plain = plan_build(write_files(Path(), APP), ProjectOptions(), lambda name, path: "")
+    monkeypatch.setenv("PIP_INDEX_URL", "https://me:hunter2@index.example/simple")
+    other = plan_build(Path(), ProjectOptions(), lambda name, path: "")
+    assert other.text != plain.text
+    assert other.digest() == plain.digest()
 
 
 def test_a_list_that_is_a_secret_changes_the_dockerfile_with_its_packages() -> None:
@@ -259,6 +306,20 @@ def test_the_suggestion_keeps_the_options_that_apply() -> None:
     files = APP | {"Dockerfile": f"{IMAGE}RUN make", ".env": "A=1"}
     (command,) = suggested(files, web="app:app", relax=True, route="/p", env={"B": "a b"})
     assert shlex.split(command)[3:] == [".", "--route", "/p", "--env-file", ".env", "--env", "B=a b", "--container"]
+
+
+@pytest.mark.parametrize(
+    ("files", "web", "expected"),
+    [
+        ({"other.py": FLASK}, "other:app", "gunicorn other:app"),
+        ({"b/app.py": FASTAPI}, "b/app.py:app", "uvicorn app:app --app-dir /app/b"),
+        ({"Dockerfile": IMAGE}, "", IMAGE),
+    ],
+)
+def test_the_command_for_a_stored_version_serves_the_same_app(files: Files, web: str, expected: str) -> None:
+    stored = contents(find({**APP, **files}, web=web))
+    options = container_options("churn", launch_in(stored[ENTRY]), NO_ACCESS, stored)
+    assert expected in plan_build(Path(), options, lambda name, path: "").text
 
 
 def test_a_script_is_suggested_with_its_project() -> None:
