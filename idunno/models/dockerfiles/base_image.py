@@ -63,10 +63,21 @@ def has_newer_syntax(folder: Folder, module: str) -> bool:
 def _limits_of_pins(lines: Sequence[str]) -> Iterator[tuple[str, str]]:
     """An old release has no wheel for a new Python, and seldom compiles for it."""
     for line in lines:
-        if pin := re.fullmatch(r"[\w.-]+ *== *([\d.]+)(\+\w+)?", line):
+        if newest := _newest_allowed(line):
             firsts = libraries.FIRST_WHEELS.get(library_of(name_of(line)), ())
-            if later := [at for at, first in enumerate(firsts) if [*numbers_of(pin[1]), 0] < numbers_of(first)]:
+            if later := [at for at, first in enumerate(firsts) if newest < numbers_of(first)]:
                 yield line, f"<3.{8 + later[0]}"
+
+
+def _newest_allowed(line: str) -> list[int]:
+    """The numbers of the newest release that a pin allows; [] for another line."""
+    pin = re.fullmatch(r"[\w.-]+ *([=~<]=) *(\d+(?:\.\d+)*)([\w.+*]*)", line)
+    if pin is None:
+        return []
+    operator, numbers, rest = pin[1], numbers_of(pin[2]), pin[3]
+    if operator == "~=":
+        return [*numbers[:-1], sys.maxsize]
+    return [*numbers, sys.maxsize if rest == ".*" else 0]
 
 
 def has_only_wheels(listing: Listing, python: str) -> bool:

@@ -94,6 +94,9 @@ def test_a_command_brings_its_server_and_its_workers() -> None:
         ({"pyproject.toml": '[project]\nrequires-python = ">=3.8,<3.11"'}, "3.10"),
         ({"README.md": "---\ntitle: a: b\nsdk: gradio\npython_version: 3.10\n---"}, "3.10"),
         ({"requirements.txt": "numpy==1.19.5"}, "3.9"),
+        ({"requirements.txt": "numpy~=1.19.0"}, "3.9"),
+        ({"requirements.txt": "numpy==1.19.*"}, "3.9"),
+        ({"requirements.txt": "scikit-learn==0.22.2.post1"}, "3.8"),
         ({"requirements.txt": "numpy==1.19.5", "runtime.txt": "python-3.10.1"}, "3.10"),
     ],
 )
