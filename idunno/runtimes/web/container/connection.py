@@ -52,6 +52,7 @@ class Connection:
         self.is_complete = True
         self.is_framed = False  # else only the end of the connection ends the body
         self.was_reset = False
+        self.has_surplus = False  # bytes have followed a complete response
         self._loop.add_reader(connected.fileno(), self._on_readable)
 
     @property
@@ -134,6 +135,7 @@ class Connection:
         except OSError:  # as from a server that closes without having read the body
             data, self.was_reset = b"", True
         if self.is_complete:  # more bytes would be taken for the next response
+            self.has_surplus = bool(data)
             self.close()
         elif data:
             self._parse(data)
@@ -164,6 +166,7 @@ class Connection:
 
     def on_message_begin(self) -> None:
         if self.is_complete:
+            self.has_surplus = True
             raise Broken("sent a second response")
         self.headers, self.is_framed = [], False
 

@@ -4,13 +4,17 @@ Rule 1: a server may have one thread, or a few, each of which stays with its con
         connection is kept only for a moment, and a busy one gives way to a new one that waits.
 Rule 2: while the port is closed, requests wait. Either the server opens it again, or the runner
         ends, and the gateway applies its rules for a lost process.
+Rule 3: if a handler responds twice, the next request on its connection gets the second response. So
+        none is kept until a first one has ended cleanly, nor after any surplus.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -27,6 +31,9 @@ CLOSED_S: Final = 10.0
 REOPEN_CHECK_S: Final = 0.05
 DYING_S: Final = 0.1
 """The kernel closes all sockets of a killed process within this time."""
+TRIAL_S: Final = 1.0
+"""The longest wait for the end of the first reusable connection (rule 3)."""
+_SURPLUS: Final = "idunno: the app has sent data after the end of a response, so its connections are not reused\n"
 
 
 @dataclass(slots=True)
@@ -50,14 +57,16 @@ class Pool:
         self._idle: dict[Connection, None] = {}
         self._idle_s = SERIAL_IDLE_S
         self._closed_since_s: float | None = None
+        self._trial: asyncio.Task[None] | None = None
+        self._has_seen_surplus = False
 
     def take_idle(self) -> Connection | None:
         while self._idle:
             connection, _ = self._idle.popitem()
             self._kept[connection].expiry.cancel()
-            if connection.is_reusable:
+            if self._may_reuse(connection):
                 return connection
-            self.discard(connection)
+            self._retire(connection)
         return None
 
     async def open(self) -> Connection:
@@ -76,12 +85,15 @@ class Pool:
 
     def keep(self, connection: Connection) -> None:
         """Keep it for another request, if that is possible and holds up no other."""
+        if self._trial is None and connection.is_reusable:
+            self._trial = asyncio.create_task(self._read_to_end(connection))
+            return
         before, waiting = self._kept.get(connection), next(iter(self._unanswered), None)
         overtakes = before.overtakes + 1 if before and waiting and before.overtaken is waiting else 0
-        if not connection.is_reusable or overtakes >= OVERTAKES_MAX:
-            self.discard(connection)
+        if not self._may_reuse(connection) or overtakes >= OVERTAKES_MAX:
+            self._retire(connection)
             return
-        expiry = asyncio.get_running_loop().call_later(self._idle_s, self.discard, connection)
+        expiry = asyncio.get_running_loop().call_later(self._idle_s, self._retire, connection)
         self._kept[connection] = _Kept(expiry, waiting, overtakes)
         self._idle[connection] = None
 
@@ -104,6 +116,23 @@ class Pool:
         except OSError:  # a timeout: it is busy
             return True
         return True
+
+    def _may_reuse(self, connection: Connection) -> bool:
+        is_tried = self._trial is not None and self._trial.done()
+        return is_tried and connection.is_reusable and not self._has_seen_surplus
+
+    async def _read_to_end(self, connection: Connection) -> None:
+        connection.hang_up()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(connection.wait_closed(), TRIAL_S)
+        self._retire(connection)
+
+    def _retire(self, connection: Connection) -> None:
+        """Discard one that was given to `keep`."""
+        if connection.has_surplus and not self._has_seen_surplus:
+            self._has_seen_surplus = True
+            sys.stderr.write(_SURPLUS)
+        self.discard(connection)
 
     async def _resets_empty_connection(self) -> bool:
         """A living server accepts and closes it. The backlog of a dying one is reset."""

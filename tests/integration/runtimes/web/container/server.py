@@ -2,6 +2,7 @@
 
 import json
 import os
+import select
 import signal
 import socket
 import sys
@@ -61,6 +62,9 @@ class Handler(BaseHTTPRequestHandler):
             self.wfile.write(order["raw"].encode())
         else:
             self.reply(self.client_address[1])
+        if "again" in order:
+            select.select([self.connection], [], [], 10)  # the worst moment: the next request has come
+            self.wfile.write(order["again"].encode())
         if order.get("dies"):
             os.kill(os.getpid(), signal.SIGKILL)
         return time.sleep(order.get("lingers", 0))

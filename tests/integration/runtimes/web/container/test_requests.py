@@ -71,17 +71,28 @@ def test_a_server_that_closes_unannounced_fails_and_repeats_nothing(load):
     assert counts(app)["posts"] == 20
 
 
+def test_a_second_response_reaches_no_other_request(load, capsys):
+    app = load(THREADS="1").web
+    responses = [f"{OK}Content-Length: 1\r\n\r\n{number}" for number in range(10)]
+
+    async def in_turn():
+        return [int((await post(app, "/predict", raw=raw, again=raw)).body) for raw in responses]
+
+    assert app.wait(in_turn(), 30) == list(range(10))
+    assert capsys.readouterr().err.count("after the end of a response") == 1
+
+
 def test_rows_share_a_connection_without_nagles_delay(load):
-    app, ports, times = load().web, set(), []
+    app, ports, times = load(THREADS="1").web, [], []
 
     async def in_turn():
         for _ in range(50):
             began = time.monotonic()
-            ports.add((await post(app, "/predict")).value())
+            ports.append((await post(app, "/predict")).value())
             times.append(time.monotonic() - began)
 
     app.wait(in_turn(), 30)
-    assert len(ports) == 1
+    assert len(set(ports[5:])) == 1  # after the trial
     assert statistics.median(times) < 0.035
 
 
