@@ -26,6 +26,9 @@ READY, METRICS, SILENT, LOADING, OTHER = Answer
         (PortChoice(), {9000: READY, 9001: SILENT}, 9000, 30),
         (PortChoice(earlier=9000), {9000: READY, 9001: READY}, 9000, 0),
         (PortChoice(earlier=8000, variable=81), {81: READY}, 81, 0),
+        (PortChoice(earlier=81), {8000: READY}, 8000, 0),  # $PORT has been unset
+        (PortChoice(earlier=81, exposed=(80,)), {80: READY}, 80, 0),
+        (PortChoice(earlier=81, exposed=(80, 81)), {80: READY}, 80, 30),
     ],
 )
 def test_the_less_a_port_is_expected_the_later_it_is_taken(choice, answers, port, after_s):

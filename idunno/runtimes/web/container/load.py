@@ -24,6 +24,8 @@ from idunno.runtimes.web.container.starting import Probe, Startup
 
 REPORT_S: Final = 2.0
 """A start gives up this long before the worker would, which could not say why."""
+LONG_WAIT_S: Final = 20.0
+"""A longer wait for the choice of a port gets a warning, since each deploy would repeat it."""
 _links_to_root: Final = re.compile(rb"""\b(?:src|href|action)=["']/(?!/)""").search
 _NEEDS_A_HOST: Final = (
     "its pages link to paths that begin with /, which a browser does not find below /web/: "
@@ -36,11 +38,11 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
     loop = uvloop.new_event_loop()
     threading.Thread(target=loop.run_forever, name="web loop", daemon=True).start()
     server = _start(setup, settings, container, loop)
+    warnings = _warnings(server, setup)
     app = ContainerApp(container, server.address, setup.folder, loop)
     route = RunFiles.in_folder(setup.folder).launch.route
     if route and setup.hosts:
         choose_name(app, route, setup.hosts)
-    warnings = [_NEEDS_A_HOST] if _links_to_root(server.page) and not setup.hosts else []
     fields = checked_fields(app, route, warnings) if route and setup.signature is None else {}
     return replace(predictor_of(app, route, fields, warnings), port=server.address[1])
 
@@ -55,6 +57,17 @@ def _start(setup: Setup, settings: Container, container: AppContainer, loop: asy
     startup = Startup(container, choice, setup.health or "/")
     is_patient = bool(own_timeout_s) or setup.has_effects  # a download uses little CPU time
     return asyncio.run_coroutine_threadsafe(startup.find_server(deadline_s, is_patient=is_patient), loop).result()
+
+
+def _warnings(server: Probe, setup: Setup) -> list[str]:
+    warnings, port = [], server.address[1]
+    if (waited_s := time.monotonic() - server.answered_s) >= LONG_WAIT_S:
+        warnings.append(
+            f"port {port} was ready, but idunno waited {waited_s:.0f} s for another: avoid that with `--port {port}`"
+        )
+    if _links_to_root(server.page) and not setup.hosts:
+        warnings.append(_NEEDS_A_HOST)
+    return warnings
 
 
 def _port_choice(setup: Setup, settings: Container) -> PortChoice:

@@ -116,12 +116,12 @@ class PortChoice:
 
     def _patience_s(self, port: int, answers: Mapping[int, Answer]) -> float:
         awaited = {one for one in self._named - {port} if answers.get(one) not in (Answer.OTHER, Answer.METRICS)}
-        if port == self.variable and (port in self.exposed or not awaited):
+        if port in self._named and not awaited:
+            return 0.0
+        if port == self.variable and port in self.exposed:
             return 0.0
         if self.earlier and self.earlier not in RANDOM_PORTS and port != self.variable:
             return HOPELESS_S
-        if not awaited and port in self._named:
-            return 0.0
         if Answer.SILENT in answers.values():
             return HOPELESS_S
         is_usual = port in USUAL_PORTS and (port in self.exposed or not self.exposed)

@@ -40,6 +40,7 @@ class Probe:
         self.address, self._path = address, path
         self.answer = Answer.SILENT
         self.page = b""  # the start of its response, if that is HTML
+        self.answered_s = 0.0  # the time of its last answer
         self.task = asyncio.create_task(self._run())
 
     async def _run(self) -> None:
@@ -47,6 +48,7 @@ class Probe:
         while True:
             # Simple servers close the connection if a handler raises, as for an unknown path.
             self.answer = await self._ask("GET") or await self._ask("OPTIONS") or Answer.OTHER
+            self.answered_s = time.monotonic()
             if self.answer in (Answer.READY, Answer.METRICS):
                 return
             await asyncio.sleep(pause_s)

@@ -30,6 +30,11 @@ def test_it_gets_only_its_variables_and_a_stop_signal(load, container):
     assert container.ends.empty()
 
 
+def test_a_long_wait_for_another_port_names_the_option(load, container, monkeypatch):
+    monkeypatch.setattr("idunno.runtimes.web.container.load.LONG_WAIT_S", 0)
+    assert [f"`--port {container.port}`" in one for one in load().warnings] == [True]
+
+
 def test_a_server_that_responds_503_is_awaited(load):
     app = load(route="", LOADING="3").web
     assert app.wait(fetch(app, "GET", "/"), 30).status == 200
