@@ -1,6 +1,6 @@
 """In a container, each app of the matrix answers as under its own command, with no warning."""
 
-import json
+import shlex
 import socket
 from importlib.metadata import version
 
@@ -17,8 +17,26 @@ PACKAGES = ("flask", "gunicorn", "fastapi", "uvicorn", "bottle", "quart", "waitr
 
 
 @pytest.fixture(scope="module")
-def base():
-    return web_image_with(" ".join(f"{name}=={version(name)}" for name in PACKAGES))
+def archive(engine, tmp_path_factory):
+    """One image with all apps. A build and an export for each would take most of the time."""
+    base = web_image_with(" ".join(f"{name}=={version(name)}" for name in PACKAGES))
+    folder = tmp_path_factory.mktemp("apps")
+    for name, app in APPS.items():
+        write(app, folder / name)
+    (folder / "Dockerfile").write_text(f"FROM {base}\nCOPY . /apps\n")
+    engine.podman("build", "--pull-never", "--tag", "localhost/matrix", folder)
+    saved = engine.save("localhost/matrix", folder / "apps.tar")
+    yield saved
+    saved.unlink()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def keeps_image(cluster, archive):
+    """Else each undeploy would remove it from the cluster."""
+    with idunno.connect(str(cluster.directory)) as client:
+        client.deploy("keeper", f"image:{archive}", command="python -m http.server", workers=2)
+        yield
+        client.undeploy("keeper")
 
 
 @pytest.fixture(autouse=True)
@@ -38,12 +56,12 @@ def statuses(found):
 
 
 @pytest.mark.parametrize("name", APPS)
-def test_it_answers_as_under_its_own_command(cluster, gateway, base, tmp_path, name):
+def test_it_answers_as_under_its_own_command(cluster, gateway, archive, tmp_path, name):
     app, said, table = APPS[name], [], tmp_path / "rows.csv"
-    project, command = write(app, tmp_path / "sent"), json.dumps(["sh", "-c", app.command])
-    (project / "Dockerfile").write_text(f"FROM {base}\nWORKDIR /app\nCOPY . .\nCMD {command}\n")
+    command = shlex.join(["sh", "-c", f"cd /apps/{name}\n{app.command}"])
+    archive.with_suffix(".toml").write_text(app.files.get("model.toml", ""))
     with own_server(app, write(app, tmp_path / "own")) as port, idunno.connect(str(cluster.directory)) as client:
-        client.deploy(name, project, container=True, route="/predict", told=said.append)
+        client.deploy(name, f"image:{archive}", command=command, route="/predict", told=said.append)
         until(lambda: is_listening(port), "the app's own server")
         own = responses(f"http://127.0.0.1:{port}", app.paths)
     at_its_host = responses(gateway.replace("127.0.0.1", f"{name}.localhost"), app.paths)
