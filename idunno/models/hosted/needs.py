@@ -128,7 +128,8 @@ class StatedNeeds(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def resolved(self, inherited: Needs = ANY_NODE) -> Needs:
         labels = inherited.labels if self.require is None else self.require
-        return Needs(labels, self.device or inherited.device, self.container) or ANY_NODE
+        default_device = CPU if self.container else inherited.device
+        return Needs(labels, self.device or default_device, self.container) or ANY_NODE
 
 
 def checked_labels(given: str | Iterable[str]) -> tuple[str, ...]:

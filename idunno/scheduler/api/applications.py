@@ -211,11 +211,17 @@ class StoredModel(msgspec.Struct, frozen=True):
     other_authors: list[str] | None = None  # the users but the caller who have deployed it or stored a file of it
     history: DeployHistory = DeployHistory()  # of the whole model
     awaits_example: bool = False  # it has not passed the check on its example
-    needs: Needs = ANY_NODE
+    # Release 0.5.0 refuses a field of `needs` that it does not know, so `container` is sent apart.
+    labels_and_device: Needs = msgspec.field(default=ANY_NODE, name="needs")
     access: Access = NO_ACCESS
     replication: str = ""
     # Such as an image's. They are not in `files`, because the names of their blocks are secret too.
     private_files: list[FileVersion] = []
+    container: str = ""  # as in Needs
+
+    @property
+    def needs(self) -> Needs:
+        return msgspec.structs.replace(self.labels_and_device, container=self.container)
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

@@ -2,38 +2,20 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock, Mock, patch
+
 import msgspec
 import pytest
 
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.names import model_directory
-from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.coordinator.state_machine.schema.team_commands import MODEL, Transfer
 from idunno.features.owners.core import of_revocation
 from idunno.models.hosted.needs import ANY_NODE, ContainerSupport, Needs, Resources, StatedNeeds
-from idunno.wire.calls import Actor, Role
-from tests.support.state_machine import ADMIN, ALICE, N1, N2, N3, World, block, machine_from, snapshot_of, token, user
-
-FOR_ADMINS, FOR_ALL = ContainerSupport("admins", "amd64"), ContainerSupport("all", "amd64")
-ADA = Actor("ada", Role.ADMIN)
-
-
-def world_with(*reports: ContainerSupport) -> World:
-    world = World.newest()
-    for number, (node, report) in enumerate(zip((N1, N2, N3), reports, strict=False), 1):
-        update = c.UpdateNode(node, f"127.0.0.1:740{number}", 1, 1, "", "", Resources(containers=report))
-        world.do(update, Actor(node, Role.NODE))
-    world.do(c.AddToken(token("t-admin", "admin")), ADMIN)
-    world.do(c.AddUser(user("ada", "admin", 51), "t-admin"), Actor(N1, Role.NODE))
-    world.do(c.AddUser(user("alice"), "t-user"), Actor(N1, Role.NODE))
-    return world
-
-
-def deploy(world: World, actor: Actor, **more) -> None:
-    name = model_directory("app") + "deploy/entry"
-    file = ModelFile("entry", name, world.put(name, "x", actor), 10, (block("x"),))
-    world.do(c.Deploy("app", "web", (file,), 0, 0, 1000, 0, 0, (), needs=Needs(container="amd64"), **more), actor)
+from idunno.scheduler.api.applications import ByVersion, StoredModel
+from idunno.scheduler.handlers.applications import ApplicationCalls
+from tests.support.container_worlds import ADA, FOR_ADMINS, FOR_ALL, deploy, world_with
+from tests.support.state_machine import ADMIN, ALICE, World, machine_from, snapshot_of
 
 
 def fit(world: World) -> list[str]:
@@ -87,6 +69,21 @@ def test_each_node_gives_its_reason() -> None:
 
 def test_a_container_is_not_inherited() -> None:
     assert StatedNeeds().resolved(Needs(container="amd64")) is ANY_NODE
+
+
+def test_a_container_inherits_labels_but_no_gpu() -> None:
+    assert StatedNeeds(container="amd64").resolved(Needs(("ssd",), "gpu")) == Needs(("ssd",), "cpu", "amd64")
+
+
+@pytest.mark.virtual_time
+async def test_a_client_of_the_previous_release_can_read_a_stored_container() -> None:
+    world = world_with(FOR_ADMINS)
+    deploy(world, ADA)
+    calls = ApplicationCalls(Mock(read=AsyncMock(return_value=world.machine)))
+    with patch("idunno.scheduler.handlers.applications.left_s"):
+        sent = msgspec.json.encode(await calls.stored(Mock(request=ByVersion("app"), actor=ADA)))
+    assert msgspec.json.decode(sent)["needs"] == {"labels": [], "device": "cpu"}
+    assert msgspec.json.decode(sent, type=StoredModel).needs == Needs(container="amd64")
 
 
 def test_records_without_containers_have_the_bytes_of_the_previous_release() -> None:
