@@ -46,5 +46,6 @@ def test_a_model_follows_its_requirements_from_every_source(tmp_path) -> None:
         until(lambda: not workers(), "n2 loses the model")
         with pytest.raises(NotReady, match="no node fits: it requires the label ssd"):
             client.predict("iris", ROWS)
+        assert "no node fits" in cluster.json("models", "iris")["reason"]
         client.rollback("iris")
         assert workers() == ["n1", "n2"]

@@ -69,11 +69,14 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
         judged, parts = await cluster.canary(model), await parts_of(cluster, found)
-        app = await cluster.model(found.model) if found.kind == WEB else None
+        info = await cluster.model(found.model)
+        app = info if found.kind == WEB else None
         container = await container_of(cluster, found.model, found.version) if app else None
         may_run_code = found.kind not in BUILT_IN or kind(found.kind).runs_code
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
+        why = _why_not_serving(info)
         page = [
+            *_heading(found, why),
             *_page(found, mismatched, urls.shown(), parts),
             *_settings(found.model, settings),
             *_container(container),
@@ -86,6 +89,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         ]
         page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
+        document |= {"reason": why} if why else {}
         document |= {"config": config} if config else {}
         document |= {"sandbox_warnings": warnings} if warnings else {}
         document |= urls.json_fields()
@@ -181,9 +185,19 @@ def _devices(found: ModelSignature) -> Iterator[str]:
         yield f"    it counts as {use.memory_bytes / 1e6:,.0f} MB on {use.id}"
 
 
+def _why_not_serving(info: ModelInfo) -> str:
+    is_serving = info.state == "deployed" and any(worker.state == "ready" for worker in info.workers)
+    return "" if is_serving else info.reason
+
+
+def _heading(found: ModelSignature, why: str) -> Iterator[str]:
+    yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
+    if why:
+        yield f"  {why}"
+
+
 def _page(found: ModelSignature, mismatched: list[str], urls: list[str], parts: ModelParts | None) -> Iterator[str]:
     """`mismatched`: the workers that have turned off the model's compiled form."""
-    yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
     yield from _owners_and_deployers(found)
