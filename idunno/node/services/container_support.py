@@ -2,6 +2,7 @@
 #
 # Rule 1: Podman is not started until a container is wanted. Until then, the static check counts.
 # Rule 2: A trial that has passed is not repeated, so a busy machine loses no running container.
+# Rule 3: A failed trial is repeated on request, or while some version has an image.
 from __future__ import annotations
 
 import asyncio
@@ -46,6 +47,7 @@ class ContainerCheck:
         self._node, self._introduction, self._setting = node, introduction, setting
         self._why_not, self._trial = why_not, trial
         self._is_wanted = self._has_passed = False
+        self._trial_fault = ""
         self._tasks = Tasks()
         self._checking: asyncio.Task[None] | None = None
         self._support = ContainerSupport(setting, own_architecture())
@@ -81,7 +83,11 @@ class ContainerCheck:
         await self.check()
         while self._setting != "off":
             await asyncio.sleep(until_beat_s(CHECK_S))
-            await self.check()
+            if not self._trial_fault or self._is_needed():
+                await self.check()
+
+    def _is_needed(self) -> bool:
+        return any(version.needs.container for version in self._node.machine.registry.all_versions())
 
     async def check(self) -> None:
         """Update the report. Callers share one check, which outlasts their deadlines."""
@@ -104,7 +110,7 @@ class ContainerCheck:
             return why
         if self._has_passed or not self._is_wanted:
             return ""
-        fault = await self._trial()
+        fault = self._trial_fault = await self._trial()
         if fault and not self._support.why_not:
             log.warning("this node cannot run containers", extra={"reason": fault})
         self._has_passed = not fault

@@ -14,7 +14,7 @@ from idunno.features.owners.core import of_revocation
 from idunno.models.hosted.needs import ANY_NODE, ContainerSupport, Needs, Resources, StatedNeeds
 from idunno.scheduler.api.applications import ByVersion, StoredModel
 from idunno.scheduler.handlers.applications import ApplicationCalls
-from tests.support.container_worlds import ADA, FOR_ADMINS, FOR_ALL, deploy, world_with
+from tests.support.samples.container_worlds import ADA, FOR_ADMINS, FOR_ALL, deploy, world_with
 from tests.support.state_machine import ADMIN, ALICE, World, machine_from, snapshot_of
 
 
