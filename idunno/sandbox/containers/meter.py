@@ -16,12 +16,13 @@ from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
 from idunno.sandbox.containers.stopping import ENDED
 
-INTERVAL_S: Final = 0.1
-SETTLING_S: Final = 2.0
+INTERVAL_S: Final = 0.2
+SETTLING_S: Final = 6.0
 """Memory is measured for this long after the last work: a fork or exit distorts one sample."""
 FILES_INTERVAL_S: Final = 0.5
 FILES_PAUSE_MAX_S: Final = 3.0
-PAUSE_FACTOR: Final = 100
+SHARES_PAUSE_MAX_S: Final = 5.0
+PAUSE_FACTOR: Final = 500
 """A slow measurement is repeated after this multiple of its CPU time."""
 GROWTH_BYTES: Final = 16 * 1024**2
 """After so much growth, shared pages are counted again at once: a fork only looks like growth."""
@@ -93,7 +94,7 @@ class Meter:
             self._shared_bytes = max(0, resident - sum(share.proportional for share in shares))
             self._mapped_bytes = sum(share.mapped for share in shares)
             self._resident_then = resident
-            self._shared_due_s = time.monotonic() + max(1.0, (time.thread_time() - before_s) * PAUSE_FACTOR)
+            self._shared_due_s = time.monotonic() + min(SHARES_PAUSE_MAX_S, (time.thread_time() - before_s) * PAUSE_FACTOR)
         return max(0, resident - self._shared_bytes)
 
     def _segment_bytes(self) -> int:
