@@ -4,11 +4,14 @@ import queue
 import socket
 import subprocess
 import sys
+import threading
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
+import uvloop
 
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.folders import ENTRY
@@ -59,7 +62,24 @@ def container(monkeypatch):
 
 
 @pytest.fixture
-def load(tmp_path, container):
+def _loop(monkeypatch):
+    """A runner's loop ends only with its process."""
+    loop, stopped = uvloop.new_event_loop(), threading.Event()
+
+    def run_forever():
+        uvloop.Loop.run_forever(loop)
+        stopped.set()
+
+    monkeypatch.setattr(loop, "run_forever", run_forever)
+    monkeypatch.setattr("idunno.runtimes.web.container.load.uvloop", SimpleNamespace(new_event_loop=lambda: loop))
+    yield
+    loop.call_soon_threadsafe(loop.stop)
+    assert stopped.wait(30)
+    loop.close()
+
+
+@pytest.fixture
+def load(tmp_path, container, _loop):
     apps = []
 
     def load(command=SERVER, route="/predict", toml="", **variables):
