@@ -1,6 +1,6 @@
 """An app in a container on one node, against the same image with `podman run --network host`.
 
-    python bench/containers.py [--rounds 9] [--workers N]
+    python bench/containers.py [--rounds 5] [--workers N]
 
 Both sides have one container, whose uvicorn has a worker for each core. Requests to the declared
 route share connections, and each other request gets a new one, so both kinds are measured. It needs
@@ -23,6 +23,7 @@ from web_apps import CORES, Server
 from tests.containers.engine import Engine, web_image_with, write_files
 
 CONNECTIONS = 16
+BURST_S = 5  # the requests that are open at its end do not count
 TARGETS = {2: 0.8, 20: 0.95}  # by the milliseconds of a request
 ROUTES = {"declared": "/predict", "another": "/other"}
 APP = """
@@ -87,7 +88,7 @@ def print_rates(cluster: HttpCluster, port: int, baseline: int, rounds: int) -> 
             ours = Server(f"http://{cluster.address('n1')}/web/bench{route}", cluster.pid("n1"), body)
             theirs = Server(f"http://127.0.0.1:{port}{route}", baseline, body)
             in_turn([ours, theirs], CONNECTIONS, 1)
-            bursts = in_turn([ours, theirs], CONNECTIONS, rounds, seconds=2)  # wrk fails a request that takes longer
+            bursts = in_turn([ours, theirs], CONNECTIONS, rounds, seconds=BURST_S)
             ratio = statistics.median(a.per_s / b.per_s for a, b in zip(*bursts, strict=True))
             here, there = map(median, bursts)
             print(
@@ -99,7 +100,7 @@ def print_rates(cluster: HttpCluster, port: int, baseline: int, rounds: int) -> 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=9)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--port", type=int, default=27_400)
     parser.add_argument("--workers", type=int, default=CORES, help="of uvicorn")
     args = parser.parse_args()

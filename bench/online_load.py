@@ -82,7 +82,16 @@ class Target:
             Path(folder, "body").write_bytes(self._body)
             Path(folder, "post.lua").write_text(SCRIPT % f"{folder}/body")
             headers = [f"-H{name}: {value}" for name, value in self._headers.items()]
-            command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", f"-s{folder}/post.lua", *headers, self.url]
+            command = [
+                "wrk",
+                "-t1",
+                "-T10s",
+                f"-c{connections}",
+                f"-d{seconds}s",
+                f"-s{folder}/post.lua",
+                *headers,
+                self.url,
+            ]
             before_s = self._cpu_s()
             output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
         requests, took_us, median_us, p99_us, errors = map(float, output.split("FOUND ")[1].split())
