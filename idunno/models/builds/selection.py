@@ -170,7 +170,8 @@ class Selection:
         """If .env is a link to config/live, then that file has the credentials."""
         context, root = self.context, self.context.root.resolve()
         links = [name for name in context.left_out if os.path.islink(root / name)]
-        targets = [Path(os.path.realpath(root / name)) for name in links if context.left_out[name] == CREDENTIALS]
+        secret_links = [name for name in links if self._is_credential(name, (root / name).lstat())]
+        targets = [Path(os.path.realpath(root / name)) for name in secret_links]
         for name in context.files() if targets else ():
             if root / name in targets and not self._is_wanted(name) and not TEMPLATE.fullmatch(Path(name).name):
                 context.withhold(name, CREDENTIALS)

@@ -84,6 +84,8 @@ def has_only_wheels(listing: Listing, python: str) -> bool:
     """Whether all packages are known to install on that Python without a compiler."""
     if listing.tool or any(line.startswith("-") or "://" in line for line in listing.pip.lines):
         return False
+    if listing.pip.constraints or any(re.search(r"\].*[=<~]", line) for line in listing.requirements):
+        return False  # these may bring old releases of other packages
     compiled = [line for line in listing.requirements if name_of(line) not in libraries.PORTABLE]
     if any(name_of(line) not in libraries.FIRST_WHEELS or re.search("[<~*;]", line) for line in compiled):
         return False

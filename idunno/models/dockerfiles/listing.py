@@ -284,7 +284,8 @@ def _add_own_package(project: Project, serving: Serving, listing: Listing) -> No
 def _mismatches(listing: Listing, found: Survey) -> Iterator[str]:
     """Another release may load a model file and predict differently."""
     for release, names in saved_releases(found.models).items():
-        lines = [line for line in listing.requirements if library_of(name_of(line)) == release.package]
+        listed = (*listing.requirements, *listing.pip.constraints)
+        lines = [line for line in listed if library_of(name_of(line)) == release.package]
         pins = [pin[1] for line in lines if (pin := _PIN.match(line))]
         if not lines or any(fnmatchcase(one, release.version) for pin in pins for one in (pin, f"{pin}.0")):
             continue
@@ -293,11 +294,18 @@ def _mismatches(listing: Listing, found: Survey) -> Iterator[str]:
         yield f"{saved}, but the image {installed}: pin {release.package}{release.specifier}, or train the model again"
 
 
+def _is_left_open(release: str, listing: Listing, found: Survey) -> bool:
+    """pip must satisfy every line of a package, so one pin or constraint decides."""
+    lines = [line for line in (*listing.requirements, *listing.pip.constraints) if name_of(line) == name_of(release)]
+    return all(release in (first for first, *_ in preferences_for(found.models, [line])) for line in lines)
+
+
 def _choose_releases(listing: Listing, found: Survey) -> None:
     """Sets `saved` and `preferred`."""
     wanted = [OUTDATED[name] for name in sorted(found.imported & OUTDATED.keys())]
     for release, *beside in preferences_for(found.models, listing.requirements):
-        if name_of(release) in listing.names and ".dev" not in release:  # no index has such a build
+        is_published = ".dev" not in release
+        if name_of(release) in listing.names and is_published and _is_left_open(release, listing, found):
             listing.saved.append(release)
             wanted += [line.removeprefix(CONSTRAINT) for line in beside]
     lines = [line.lower().replace(" ", "") for line in (*listing.packages, *listing.added)]

@@ -94,7 +94,9 @@ class Meter:
             self._shared_bytes = max(0, resident - sum(share.proportional for share in shares))
             self._mapped_bytes = sum(share.mapped for share in shares)
             self._resident_then = resident
-            self._shared_due_s = time.monotonic() + min(SHARES_PAUSE_MAX_S, (time.thread_time() - before_s) * PAUSE_FACTOR)
+            self._shared_due_s = time.monotonic() + min(
+                SHARES_PAUSE_MAX_S, (time.thread_time() - before_s) * PAUSE_FACTOR
+            )
         return max(0, resident - self._shared_bytes)
 
     def _segment_bytes(self) -> int:

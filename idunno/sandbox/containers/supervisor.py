@@ -92,7 +92,8 @@ class Supervisor:
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
         # The app inherits this, as in the sandbox. Else its waking threads preempt those that work.
-        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+        if os.sched_getscheduler(0) == os.SCHED_OTHER:  # an operator's choice stays
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
         podman = enclosure.begin_podman("start", creation.NAME, output=writable)
         os.close(writable)
         output = _begin(self._copy_output, readable)

@@ -106,6 +106,7 @@ def test_copies_of_credentials_and_the_targets_of_their_links_stay_behind(tmp_pa
     (tmp_path / ".env").symlink_to("config/live")
     names = ["config/live", ".env~", ".env copy", ".env2", "prod.env.bak", "_netrc", ".mcp.json", ".cursor/mcp.json"]
     assert planned(tmp_path, dict.fromkeys(names, "A=1")).files.keys() == {"Dockerfile"}
+    assert planned(tmp_path, {".dockerignore": ".env"}).files.keys() == {"Dockerfile"}
 
 
 @pytest.mark.parametrize("wish", [{"Dockerfile": f"{DOCKERFILE}COPY .git .git"}, {".idunnoignore": "!.git/"}])

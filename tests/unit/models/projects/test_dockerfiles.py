@@ -188,6 +188,7 @@ def test_no_attempt_to_install_does_without_the_release_that_saved_a_model() -> 
     [
         ("1.7.2", {"requirements.txt": "scikit-learn==1.6.0"}),
         ("1.7.2", {"requirements.txt": "scikit-learn<1.7"}),
+        ("1.7.2", {"requirements.txt": "scikit-learn\n-c pins.txt", "pins.txt": "scikit-learn==1.6.0"}),
         ("1.7.2", {"Pipfile": '[packages]\nscikit-learn = "*"'}),
         ("1.7.dev0", {"requirements.txt": "scikit-learn"}),
     ],
@@ -201,7 +202,7 @@ def test_a_plain_project_gets_a_plain_dockerfile(monkeypatch: pytest.MonkeyPatch
         monkeypatch.delenv(name)
     lines = write(APP | {"requirements.txt": "flask\ngunicorn\nnumpy==2.3.2"}).text.splitlines()
     assert lines[3:-1] == ["COPY requirements.txt ./", "RUN pip install -r requirements.txt", "COPY . ."]
-    for line in ("netifaces", "numpy==1.19.5", "numpy<1.20"):
+    for line in ("netifaces", "numpy==1.19.5", "numpy<1.20", "uvicorn[standard]==0.13.4"):
         assert "build-essential" in write({"requirements.txt": line}, python="3.11").text
 
 
