@@ -19,6 +19,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/kill":
             print("asked to die")
             os.kill(os.getpid(), 9)
+        if self.path == "/write":
+            os.system("date > /rows.db")
         if self.path == "/hang":
             time.sleep(1000)
         self.reply({"id": ID, "variables": dict(os.environ)})
@@ -84,6 +86,13 @@ def test_a_version_that_exits_is_refused_with_its_last_lines(client, gateway, pr
         client.deploy("exits", project, container=True)
     assert requests.get(f"{gateway}/web/exits/", timeout=60).ok
     client.undeploy("exits")
+
+
+def test_files_that_would_be_lost_are_named(cluster, client, gateway, project):
+    client.deploy("writes", project, container=True)
+    assert requests.get(f"{gateway}/web/writes/write", timeout=60).ok
+    until(lambda: "/rows.db" in str(cluster.command("models", "writes")), "the warning")
+    client.undeploy("writes")
 
 
 def test_a_hung_server_is_replaced(client, gateway, project):

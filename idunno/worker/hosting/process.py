@@ -262,7 +262,7 @@ class ChildRunner:
         if role.is_private:
             self._lines.on_lines = None  # the rows of a replay or an example reach no log
             return loaded
-        if role.is_writable:
+        if role.is_writable or self._sandbox.container is not None:
             await own.count_changes_from_now()
         if self._channel is not None:
             self._channel.model, self._channel.version = role.model, role.version
