@@ -59,7 +59,7 @@ def members(only_self: bool, events: bool) -> None:
     resources = [_resources(row) for row in rows]
     reported = [
         column
-        for column in ("cpus", "memory", "devices", "containers", "labels")
+        for column in ("cpus", "memory", "devices", "labels", "containers")
         if any(row[column] for row in resources)
     ]
     cells = [
@@ -67,7 +67,7 @@ def members(only_self: bool, events: bool) -> None:
         for row, has in zip(rows, resources, strict=True)
     ]
     same = ["version"] if len({row.version for row in rows}) == 1 else []  # during an upgrade it matters
-    spare = ("paused", "slots", *same, "id", "containers", "zone", "cpus", "memory", "version", "role")
+    spare = ("paused", "slots", *same, "containers", "id", "zone", "cpus", "memory", "version", "role")
     result(rows, lambda: render.table([*columns, *reported], cells, spare=spare, reason="paused"))
 
 
