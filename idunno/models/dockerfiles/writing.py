@@ -50,6 +50,7 @@ class WrittenDockerfile:
     """The content of each build secret, by its id."""
     hidden: tuple[str, ...] = field(repr=False)
     """The credentials among them, which the build's output must not show."""
+    serving: Serving
 
     @property
     def portable_text(self) -> str:
@@ -111,6 +112,7 @@ def _written(project: Project) -> WrittenDockerfile:
         serving.recipe.source,
         access.secrets | packages.lists,
         tuple(sorted(filter(None, access.hidden), key=len, reverse=True)),
+        serving,
     )
 
 

@@ -105,6 +105,10 @@ class CodePaths:
                     others.update(node.keys)
         return {text for node in self._module if node not in others and (text := _literal(node))}
 
+    def values(self, node: ast.expr) -> list[str]:
+        """The strings that an expression of these modules may be (rule 1)."""
+        return self._values(node)
+
     def _is_own(self, call: ast.Call) -> bool:
         """Whether it calls a function of these modules. A `load` is usually a library's."""
         is_direct = isinstance(call.func, ast.Name) or _name(_receiver(call)) in self._owners

@@ -1,0 +1,1 @@
+"""What a project's code shows that it needs: downloads, programs, and files that last."""
