@@ -30,6 +30,8 @@ class ProjectFlags(TypedDict):
     port: int
     python: str
     apt: tuple[str, ...]
+    fetch: bool | None
+    warm: tuple[str, ...]
 
 
 def project_of(flags: ProjectFlags) -> ProjectOptions:
@@ -49,6 +51,8 @@ def project_of(flags: ProjectFlags) -> ProjectOptions:
         port=flags["port"],
         python=flags["python"],
         apt=flags["apt"],
+        fetch=flags["fetch"],
+        warm=flags["warm"],
     )
 
 
@@ -131,6 +135,18 @@ project_options: Final = together(
     click.option("--python", default="", metavar="X.Y", help="The Python of a container without a Dockerfile."),
     repeated(
         "--apt", callback=_packages, metavar="PACKAGE", help="A Debian package for such a container. May be repeated."
+    ),
+    click.option(
+        "--fetch/--no-fetch",
+        default=None,
+        help="Start it once on this machine, with a network, and store what it downloads; or drop those files. "
+        "[default: keep those of the serving version]",
+    ),
+    repeated(
+        "--warm",
+        metavar="REQUEST",
+        help="""A request for that start, such as 'POST /ask {"q": "hi"}' or 'POST /ocr file=@scan.png'. With """
+        "`page`, you use its page in a browser. May be repeated.",
     ),
 )
 

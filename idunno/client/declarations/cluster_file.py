@@ -83,6 +83,9 @@ class ModelEntry(msgspec.Struct, frozen=True):
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     python: str = ""
     apt: list[str] = []
+    fetch: bool | None = None
+    """True fetches only if the serving version has no fetched files that fit."""
+    warm: list[str] = []
     config: ModelConfig | None = None
     """All settings of the name. None leaves them as they are."""
 
@@ -105,6 +108,9 @@ class ModelEntry(msgspec.Struct, frozen=True):
             port=self.port,
             python=self.python,
             apt=tuple(self.apt),
+            fetch=self.fetch,
+            warm=tuple(self.warm),
+            warm_folder=folder,
         )
 
     @property

@@ -60,6 +60,8 @@ def plan_deploy(
     port: int = 0,
     python: str = "",
     apt: Sequence[str] = (),
+    fetch: bool | None = None,
+    warm: Sequence[str] = (),
     workers: int = 0,
     workers_min: int = 0,
     workers_max: int = 0,
@@ -90,6 +92,8 @@ def plan_deploy(
             port=port,
             python=python,
             apt=as_names(apt),
+            fetch=fetch,
+            warm=as_names(warm),
         ),
         counts=WorkerCounts(workers, workers_min, workers_max),
     )

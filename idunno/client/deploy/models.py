@@ -97,6 +97,8 @@ class Models(Base):
         port: int = 0,
         python: str = "",
         apt: Sequence[str] = (),
+        fetch: bool | None = None,
+        warm: Sequence[str] = (),
         downloaded: Callable[[int, int], None] | None = None,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
@@ -123,8 +125,12 @@ class Models(Base):
         "image:./saved.tar" name an image that is already built. `command` is the line that starts
         its server, and `port` is where that listens: see `idunno docs containers`.
 
-        These arguments are for this version only. They override the settings of the name, which
-        last: see `set_config`.
+        With `fetch=True`, the project starts once on this machine, with a network, and gets the
+        requests in `warm`, such as 'POST /ask {"q": "hi"}'. What it downloads becomes part of this
+        version and of later ones, until `fetch` is given again: see `idunno docs fetch`.
+
+        The other arguments are for this version only. They override the settings of the name,
+        which last: see `set_config`.
 
         In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
         some rows as `example`. It serves only if the cluster answers them as the object does: the
@@ -197,6 +203,8 @@ class Models(Base):
                 port=port,
                 python=python,
                 apt=as_names(apt),
+                fetch=fetch,
+                warm=as_names(warm),
             ),
             counts=WorkerCounts(workers, workers_min, workers_max),
             secrets=as_names(secrets),

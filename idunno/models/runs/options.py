@@ -51,6 +51,12 @@ class ProjectOptions:
     python: str = ""
     apt: tuple[str, ...] = ()
     """These two are for a Dockerfile that idunno writes."""
+    fetch: bool | None = None
+    """Whether its downloads are fetched anew, or dropped. None: it keeps the serving version's."""
+    warm: tuple[str, ...] = ()
+    """The requests for that start. They imply `fetch`."""
+    warm_folder: Path | None = field(default=None, compare=False)
+    """Where the paths in them begin, if not in the working directory."""
     model: str = "NAME"
     """This and the next two only serve the commands in messages."""
     path: str = ""
@@ -63,6 +69,10 @@ class ProjectOptions:
     @property
     def variables(self) -> dict[str, str]:
         return {**self.config.env, **self.env}
+
+    @property
+    def fetches(self) -> bool:
+        return bool(self.fetch or self.warm)
 
     def flags(self) -> list[tuple[str, ...]]:
         """The given options, as on the command line."""
@@ -80,7 +90,10 @@ class ProjectOptions:
             flags.append(("--relax",))
         if self.container:
             flags.append(("--container",))
-        return [*flags, *self.container_flags()]
+        flags += self.container_flags()
+        if self.fetch:
+            flags.append(("--fetch",))
+        return [*flags, *(("--warm", request) for request in self.warm)]
 
     def container_flags(self) -> list[tuple[str, str]]:
         """The given options that need a container."""
@@ -94,6 +107,8 @@ class ProjectOptions:
         flags += [("--network", str(port)) for port in self.access.ports]
         if self.container is False:
             flags.append(("--no-container",))
+        if self.fetch is False:
+            flags.append(("--no-fetch",))
         return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *(word for one in flags for word in one)])
 
     def relaxed(self, failure: str, commands: str) -> str:

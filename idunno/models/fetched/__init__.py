@@ -1,0 +1,1 @@
+"""The files that a project downloads when it starts, as a part of its version."""
