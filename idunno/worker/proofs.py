@@ -195,6 +195,7 @@ class Proofs:
         is_admins = is_trusted(roster, deployer_of(record))
         is_excluded = (
             (record.before == NEVER_SERVED and record.state != "deployed")
+            or self._machine.holder_of(record.model) not in (None, self._me)
             or record.is_upstream  # only some nodes may have its key
             or (code.unconfined and runs_code(record.runtime) and not is_admins)
             or (ports_of(record) and code.network_for not in (("all", "admins") if is_admins else ("all",)))

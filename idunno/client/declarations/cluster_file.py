@@ -32,9 +32,10 @@ from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed, memory_bytes, normal_host
+from idunno.models.hosted.config import NO_CONFIG, SIZES, ModelConfig, changed, normal_host, size_bytes
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.sizes import exact_size
+from idunno.models.hosted.volumes import normal_path
 from idunno.models.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
@@ -226,9 +227,7 @@ def model_fields(model: ModelEntry) -> dict[str, Any]:
 def config_fields(config: ModelConfig) -> dict[str, Any]:
     """Its keys in the file."""
     fields = given_fields(config)
-    if config.memory:
-        fields["memory"] = exact_size(config.memory)
-    return fields
+    return fields | {field: exact_size(fields[field]) for field in SIZES if field in fields}
 
 
 def _track_field(tracking: Tracking | None) -> dict[str, Any]:
@@ -308,12 +307,13 @@ def _model(name: str, given: Any) -> ModelEntry:
 def _config(given: Any, where: str) -> ModelConfig:
     """The settings in the form in which the cluster stores them, so that they can be compared."""
     table = dict(_table(given, where))
-    size = table.pop("memory") if isinstance(table.get("memory"), str) else None
+    texts = {field: table.pop(field) for field in SIZES if isinstance(table.get(field), str)}
     config = _struct(table, ModelConfig, where)
     try:
-        memory = config.memory if size is None else memory_bytes(size)
+        sizes = {field: size_bytes(field, text) for field, text in texts.items()}
+        volumes = tuple(map(normal_path, config.volumes))
         hosts = tuple(map(normal_host, config.hosts))
-        return changed(NO_CONFIG, msgspec.structs.replace(config, memory=memory, hosts=hosts))
+        return changed(NO_CONFIG, msgspec.structs.replace(config, hosts=hosts, volumes=volumes, **sizes))
     except InvalidArgument as error:
         raise InvalidArgument(f"{where}: {error}") from None
 

@@ -16,7 +16,7 @@ from idunno.coordinator.state_machine import hand_over, trust
 from idunno.coordinator.state_machine.machine_state import Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import can_transfer, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema import dataset_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, volumes
 from idunno.coordinator.state_machine.schema.applications import StageRecord
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import SYSTEM, description_name, model_of
@@ -137,6 +137,17 @@ def _set_config(command: SetConfig, machine: MachineState) -> Iterator[RecordCha
     yield _change(machine, "model.config", command.model, _listed(*given, *(f"unset {key}" for key in command.unset)))
 
 
+def _undeploy(command: c.Undeploy, machine: MachineState) -> Iterator[RecordChange]:
+    if machine.volumes.find(command.model) is not None:
+        yield _change(machine, "model.delete-volume", command.model)
+    yield _change(machine, "model.undeploy", command.model)
+
+
+def _move_volume(command: volumes.MoveVolume, machine: MachineState) -> Iterator[RecordChange]:
+    detail = _listed(f"to {machine.roster.name(command.node)}", command.reason)
+    yield _change(machine, "model.move-volume", command.model, detail)
+
+
 def _promote(command: c.Promote, machine: MachineState) -> Iterator[RecordChange]:
     if (rollout := machine.registry.rollout(command.model)) is not None:
         yield _change(machine, "model.promote", command.model, f"version {rollout.version} to {command.percent}%")
@@ -238,7 +249,7 @@ RULES: Final[dict[type[Any], Rule]] = {
     c.Purge: _purge,
     c.SetRetention: _retain_files,
     c.Deploy: _deploy,
-    c.Undeploy: _plain("model.undeploy", "{c.model}"),
+    c.Undeploy: _undeploy,
     c.Rollback: _plain("model.rollback", "{c.model}"),
     c.Promote: _promote,
     c.ReportWorker: _report,
@@ -251,6 +262,9 @@ RULES: Final[dict[type[Any], Rule]] = {
         "version {c.version}, workers {c.workers_wanted} ({c.workers_min} to {c.workers_max}), batch size {c.batch_size}",
     ),
     SetConfig: _set_config,
+    volumes.MoveVolume: _move_volume,
+    volumes.RestoreVolume: _plain("model.restore-volume", "{c.model}", "from copy {c.copy}"),
+    volumes.DeleteVolume: _plain("model.delete-volume", "{c.model}"),
     c.SetRule: _plain("model.set-rule", "{c.model}"),
     c.SetReference: _plain("model.set-reference", "{c.model}", "version {c.version}"),
     c.SetApplication: _set_application,

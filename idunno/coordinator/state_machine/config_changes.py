@@ -22,6 +22,7 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
+from idunno.coordinator.state_machine.volume_changes import confine_to_holder
 from idunno.models.hosted.config import ModelConfig, changed, normal_host
 from idunno.wire.calls import Actor, Role
 
@@ -64,7 +65,7 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     for record in overruled:
         machine.registry.update(replace(record, configured=replace(record.configured, overruled_by=actor.name)))
     configure_versions(machine, model)
-    _retry_failed(machine, model)
+    machine.retry_failed(model)
     machine.emit(e.ModelChanged(model))
     return Done()
 
@@ -74,12 +75,15 @@ def configure_versions(machine: MachineState, model: str) -> None:
     config = machine.configs.of(model)
     for record in machine.registry.versions(model):
         overruled_by = record.configured.overruled_by if config.for_code else ""
-        has_varied = bool(config.for_code) or record.configured.has_varied
-        configured = Configured(bool(config), config.network, config.counts, overruled_by, has_varied)
+        has_varied = bool(config.for_code or config.volumes) or record.configured.has_varied
+        configured = Configured(
+            bool(config), config.network, config.counts, overruled_by, has_varied, bool(config.volumes)
+        )
         if configured == NOT_CONFIGURED:
             configured = NOT_CONFIGURED  # a snapshot omits only the default itself
         machine.registry.update(replace(record, configured=configured))
     trust.enforce_on(machine, machine.registry.versions(model))
+    confine_to_holder(machine, model)
 
 
 def _owners(machine: MachineState, command: SetConfig, actor: Actor) -> tuple[str, ...]:
@@ -168,13 +172,6 @@ def _store_secrets(machine: MachineState, old: ConfigRecord, config: ModelConfig
         machine.secrets.put(secret)
     if secrets:
         machine.emit(e.SecretSet())
-
-
-def _retry_failed(machine: MachineState, model: str) -> None:
-    """A version may have failed because of the earlier settings."""
-    for record in machine.versions_in_use(model):
-        if record.state == "failed" and not record.denied:
-            machine.registry.start_over(record, machine.roster.name)
 
 
 HANDLERS: Final[Handlers] = {SetConfig: _set_config}

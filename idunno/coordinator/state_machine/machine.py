@@ -35,6 +35,7 @@ from idunno.coordinator.state_machine import (
     permissions,
     roster_changes,
     trust,
+    volume_changes,
 )
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.length_limits import check_lengths
@@ -44,6 +45,7 @@ from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.configs import ConfigTable
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
+from idunno.coordinator.state_machine.schema.volumes import VolumeTable
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References
 from idunno.coordinator.state_machine.state.ledger import Ledger
@@ -162,7 +164,7 @@ class ClusterStateMachine(MachineState):
             snapshots.FORMAT, self.roster.machine_version, self.index, self.now_ms, self.leaps, self.void_from_ms
         )
         parts = (self.roster, self.namespace, self.registry, self.applications, self.ledger, self.recent)
-        rows = [part.capture() for part in (*parts, self.shares, self.audit, self.secrets, self.configs)]
+        rows = [part.capture() for part in (*parts, self.shares, self.audit, self.secrets, self.configs, self.volumes)]
         return snapshots.encode(head, chain.from_iterable(rows), seen)
 
     @classmethod
@@ -188,6 +190,7 @@ class ClusterStateMachine(MachineState):
         machine.audit = AuditLog(reader.rows["audit"])
         machine.secrets = SecretTable(reader.rows["secret"])
         machine.configs = ConfigTable(reader.rows["config"], reader.rows["former-host"])
+        machine.volumes = VolumeTable(reader.rows["volume"], max(reader.rows["volume-id"], default=0))
         machine.references = machine.recount()
         return machine
 
@@ -237,6 +240,7 @@ _APPLY: Final[Handlers] = {
     **ownership.HANDLERS,
     **hand_over.HANDLERS,
     **config_changes.HANDLERS,
+    **volume_changes.HANDLERS,
     **trust.HANDLERS,
     **audit_rules.HANDLERS,
 }

@@ -6,6 +6,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
+from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
@@ -14,6 +15,7 @@ from idunno.coordinator.state_machine.schema.names import (
     ACCURACY,
     SCHEDULES,
     description_name,
+    is_of_volume,
     is_private,
     job_of,
     model_of,
@@ -21,6 +23,7 @@ from idunno.coordinator.state_machine.schema.names import (
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, Block, ModelRecord, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.coordinator.state_machine.schema.volumes import VolumeRecord, VolumeTable
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import Audience, PrivateTo, References
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
@@ -66,6 +69,7 @@ class MachineState:
         self.shares = Shares()
         self.secrets = SecretTable()
         self.configs = ConfigTable()
+        self.volumes = VolumeTable()
         self.audit = AuditLog()
         self.references = References()
         self.recent = RecentRequests()
@@ -98,6 +102,8 @@ class MachineState:
             return self.ledger.find(job) is None
         if model is not None and name == self.description(model):
             return self.registry.find(model) is None
+        if (volume := self.volumes.find(model or "")) is not None and volume.needs_file(name):
+            return False
         return model is not None and all(
             file.name != name for record in self.registry.versions(model) for file in record.files
         )
@@ -133,6 +139,22 @@ class MachineState:
         )
         return [one for one in used if one.state != "failed" or one.before != NEVER_SERVED]
 
+    def volume_versions(self, model: str) -> list[ModelRecord]:
+        """The versions that may use the name's volume: one that is about to serve goes first."""
+        serving, pending = self.registry.find(model), self.registry.pending(model)
+        if serving is None:
+            return []
+        return [serving] if pending is None or pending.state == "failed" else [pending, serving]
+
+    def holder_of(self, model: str) -> NodeId | None:
+        """The only node that may run the model, because of its volume; None: any may."""
+        volume = self.volumes.find(model)
+        return volume.holder if volume is not None and self.configs.of(model).volumes else None
+
+    def is_lost(self, volume: VolumeRecord) -> bool:
+        """Whether its holder is no member any more."""
+        return volume.holder is not None and self.roster.find(volume.holder) is None
+
     # -- for the handlers --------------------------------------------------------------------------
 
     def emit(self, effect: e.Effect) -> None:
@@ -152,6 +174,12 @@ class MachineState:
         done = do()
         self.recent.add(kind, what, caller.actor.name, caller.request)
         return done
+
+    def retry_failed(self, model: str) -> None:
+        """Set failed versions up again: the cause may have been earlier settings, or a volume."""
+        for record in self.versions_in_use(model):
+            if record.state == "failed" and not record.denied:
+                self.registry.start_over(record, self.roster.name)
 
     def forget_name(self, model: str) -> None:
         """Delete the settings and shares of a name that has no version."""
@@ -178,6 +206,8 @@ Handlers: TypeAlias = dict[type[Any], Callable[[MachineState, Any, Caller], msgs
 
 def only_reader(name: str, owner: str) -> Audience | None:
     """The only user that may read the file; None: everybody may."""
+    if is_of_volume(name):
+        return PrivateTo(model=model_of(name) or "")
     if is_private(name):
         return PrivateTo(user=owner)
     return owner if job_of(name) is not None or name.startswith((ACCURACY, SCHEDULES)) else None

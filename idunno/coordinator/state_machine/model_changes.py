@@ -26,6 +26,7 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
+from idunno.coordinator.state_machine.volume_changes import confine_to_holder, remove_volume
 from idunno.models.hosted.config import CONFIG_SINCE
 from idunno.wire.calls import Actor, Role
 
@@ -117,6 +118,7 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
     if done.changed:
         machine.emit(e.ModelChanged(command.model))
         _update_references(machine, command.model, old)
+        confine_to_holder(machine, command.model)
     return done
 
 
@@ -136,6 +138,7 @@ def check_undeploy(machine: MachineState, model: str) -> None:
 def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Done:
     def undeploy() -> Done:
         check_undeploy(machine, command.model)
+        _give_up_volume(machine, command)
         old = machine.registry.versions(command.model)
         done = machine.registry.undeploy(command.model) if old else Done()
         if (description := machine.description(command.model)) is not None:
@@ -151,11 +154,24 @@ def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Don
     return machine.once(command, command.model, caller, undeploy)
 
 
+def _give_up_volume(machine: MachineState, command: c.Undeploy) -> None:
+    """Raises Conflict."""
+    if (volume := machine.volumes.find(command.model)) is None:
+        return
+    if not command.delete_volume:
+        raise Conflict(
+            f"{volume.model} has a volume, whose files would be deleted: save them with `idunno volume get "
+            f"{volume.model} FOLDER`, and run `idunno undeploy {volume.model} --delete-volume` (0.6.0 or later)"
+        )
+    remove_volume(machine, volume)
+
+
 def _set_loaded(machine: MachineState, command: c.SetLoaded, caller: Caller) -> Done:
     def set_loaded() -> Done:
         for node in command.assign:
             machine.roster.node(node)
         done = machine.registry.set_loaded(command, caller.actor.name, machine.roster.name, machine.now_ms)
+        confine_to_holder(machine, command.model)
         return machine.emit_if(done, e.ModelChanged(command.model))
 
     return machine.once(command, command.model, caller, set_loaded)
@@ -184,6 +200,7 @@ def _assign(machine: MachineState, command: c.Assign, caller: Caller) -> Done:
     if _has_its_only_worker(machine, command):
         return Done(changed=False)
     done = machine.registry.assign(command.model, command.version, command.node, machine.roster.name, machine.now_ms)
+    confine_to_holder(machine, command.model)
     return machine.emit_if(done, e.ModelChanged(command.model))
 
 
@@ -192,6 +209,8 @@ def _has_its_only_worker(machine: MachineState, command: c.Assign) -> bool:
     record = machine.registry.version(command.model, command.version)
     if record is None or not has_one_process(record):
         return False
+    if machine.holder_of(command.model) not in (None, command.node):
+        return True
     present = set(machine.roster.present_nodes())
     return any(worker.state != "failed" and worker.node in present for worker in record.workers)
 

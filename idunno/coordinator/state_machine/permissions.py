@@ -15,7 +15,7 @@ from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import ENDPOINT, BlockId, NodeId, application_named, check_file_name
 from idunno.coordinator.state_machine.ownership import creator, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands, volumes
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.names import (
@@ -25,6 +25,7 @@ from idunno.coordinator.state_machine.schema.names import (
     SYSTEM,
     input_name,
     input_of,
+    is_of_volume,
     is_private,
     job_of,
     model_of,
@@ -235,7 +236,8 @@ def _check_system_name(name: str, actor: Actor, machine: ClusterStateMachine) ->
     if not (name + "/").startswith(SYSTEM) or actor.role is Role.NODE:
         return
     job, model = input_of(name), model_of(name)
-    if job is None and model is None:
+    is_copy = is_of_volume(name) and machine.roster.machine_version >= PRIVATE_SINCE
+    if is_copy or (job is None and model is None):
         raise PermissionDenied(f"{name[:200]} is reserved for the system: choose a name outside {SYSTEM}")
     if job is not None and machine.ledger.find(job) is not None:
         raise Conflict(
@@ -262,7 +264,10 @@ def _check_model(
     | c.Configure
     | c.SetRule
     | c.SetReference
-    | SetConfig,
+    | SetConfig
+    | volumes.MoveVolume
+    | volumes.RestoreVolume
+    | volumes.DeleteVolume,
     actor: Actor,
     machine: ClusterStateMachine,
 ) -> None:
@@ -414,6 +419,14 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.JudgeRollout: (Role.NODE, None),
     c.SetReference: (Role.USER, _check_model),
     SetConfig: (Role.USER, _check_model),
+    volumes.OpenVolume: (Role.NODE, None),
+    volumes.RecordCopy: (Role.NODE, None),
+    volumes.ReportVolume: (Role.NODE, None),
+    volumes.AnswerMove: (Role.NODE, None),
+    volumes.ReleaseVolume: (Role.NODE, None),
+    volumes.MoveVolume: (Role.USER, _check_model),
+    volumes.RestoreVolume: (Role.USER, _check_model),
+    volumes.DeleteVolume: (Role.USER, _check_model),
     c.Configure: (Role.USER, _check_model),
     c.SetApplication: (Role.USER, _check_application),
     c.RemoveApplication: (Role.USER, _check_application),

@@ -40,6 +40,7 @@ from idunno.coordinator.state_machine.schema.records import (
     check_not_too_old,
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import PAGE_WEIGHT, Row
+from idunno.coordinator.state_machine.schema.volumes import VolumeRecord
 from idunno.coordinator.state_machine.state.audit_log import AuditRecord
 from idunno.coordinator.state_machine.state.job_tasks import JobState
 from idunno.coordinator.state_machine.state.leaps import Leaps
@@ -107,6 +108,8 @@ KINDS: Final[dict[str, type[Any]]] = {
     "secret": SecretRecord,
     "config": ConfigRecord,
     "former-host": str,
+    "volume": VolumeRecord,
+    "volume-id": int,
     "end": End,
 }
 _DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[row]) for kind, row in KINDS.items()}  # type: ignore[valid-type]

@@ -30,6 +30,8 @@ class _Changes(TypedDict, total=False):
     hosts: tuple[str, ...]
     public: bool
     keep_logs: bool
+    volumes: tuple[str, ...]
+    volume_size: str
     unset: tuple[str, ...]
 
 
@@ -58,6 +60,10 @@ class _Changes(TypedDict, total=False):
 @repeated("--host", "hosts", metavar="HOST", help="Serve the web app at this host name. For admins. May be repeated.")
 @click.option("--public", is_flag=True, help="Ask for no key at its host names. For admins.")
 @click.option("--keep-logs", is_flag=True, help="Keep its log in private files on the workers.")
+@repeated(
+    "--volume", "volumes", metavar="PATH", help="Keep this folder or file of the app through deploys. May be repeated."
+)
+@click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of those files together. Default: 10GB.")
 @repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")
 def config(model: str, **options: Unpack[_Changes]) -> None:
     """Show or change the settings of the model NAME, which outlast its deploys.

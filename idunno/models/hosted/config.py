@@ -19,6 +19,7 @@ from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.sizes import exact_size, size_in
 from idunno.models.hosted.variables import checked_variables
+from idunno.models.hosted.volumes import SIZE_DEFAULT, check_volume, normal_path
 
 CONFIG_SINCE: Final = 9
 """The state machine version that brought them."""
@@ -45,6 +46,8 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     hosts: tuple[str, ...] = ()  # the host names of the web app, in lower case and without a port
     public: bool = False  # requests for these hosts need no key
     keep_logs: bool = False  # its log is written to the workers' disks
+    volumes: tuple[str, ...] = ()  # the folders and files that outlast its processes and versions
+    volume_size: int = 0  # their limit together, in bytes
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG
@@ -52,6 +55,11 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     @property
     def counts(self) -> WorkerCounts:
         return WorkerCounts(self.workers, self.min_workers, self.max_workers)
+
+    @property
+    def volume_limit(self) -> int:
+        """`volume_size`, or its default."""
+        return self.volume_size or SIZE_DEFAULT
 
     @property
     def has_access(self) -> bool:
@@ -65,7 +73,10 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
 
 NO_CONFIG: Final = ModelConfig()
-_SINGULARS: Final = {"secrets": "secret", "hosts": "host"}
+_SINGULARS: Final = {"secrets": "secret", "hosts": "host", "volumes": "volume"}
+SIZES: Final = {"memory": "memory limit", "volume_size": "size of a volume"}
+"""The fields that count bytes, and what messages call them."""
+
 KEYS: Final = {field: _SINGULARS.get(field, field.replace("_", "-")) for field in ModelConfig.__struct_fields__}
 """The key of each field."""
 
@@ -82,7 +93,7 @@ def entries(config: ModelConfig) -> dict[str, str]:
         elif value is True:
             found[key] = ""
         elif value:
-            found[key] = exact_size(value) if field == "memory" else str(value)
+            found[key] = exact_size(value) if field in SIZES else str(value)
     return found
 
 
@@ -122,6 +133,7 @@ def without(config: ModelConfig, key: str) -> ModelConfig:
         return replace(config, **{field: {one: text for one, text in value.items() if one != item}})
     if isinstance(value, tuple):
         item = normal_host(item) if field == "hosts" else item
+        item = normal_path(item) if field == "volumes" else item
         return replace(config, **{field: tuple(one for one in value if str(one) != item)})
     raise InvalidArgument(f"{KEYS[field]} has only one value: write {KEYS[field]}, not {key[:80]!r}")
 
@@ -135,6 +147,12 @@ def checked(config: ModelConfig) -> ModelConfig:
     if config.memory and not MEMORY_MIN <= config.memory <= MEMORY_MAX:
         raise InvalidArgument(f"{config.memory:,} bytes are no memory limit: write a size such as 2GB or 512MB")
     _check_counts(config.counts)
+    check_volume(config.volumes, config.volume_size)
+    if config.volumes and config.counts.ask_for_several:
+        raise InvalidArgument(
+            "a name with a volume has one process, so it cannot have several workers: "
+            "leave their counts out, or remove them, as with `--unset workers`"
+        )
     if config.health and not _HEALTH_PATH.fullmatch(config.health):
         raise InvalidArgument(f"{config.health[:80]!r} is no health path: write it as in a URL, such as /health")
     if len(config.hosts) > HOSTS_MAX:
@@ -169,7 +187,7 @@ def normal_host(host: str) -> str:
     return host.strip().lower().removesuffix(".")
 
 
-def memory_bytes(size: int | str) -> int:
+def size_bytes(field: str, size: int | str) -> int:
     """A limit that is given in bytes, or with its unit. Raises InvalidArgument."""
     if not isinstance(size, str):
         return size
@@ -177,4 +195,4 @@ def memory_bytes(size: int | str) -> int:
         return int(size)
     if count := size_in(size):
         return count
-    raise InvalidArgument(f"{size[:40]!r} is no memory limit: write a size such as 2GB, 512MB or 1.5GiB")
+    raise InvalidArgument(f"{size[:40]!r} is no {SIZES[field]}: write a size such as 2GB, 512MB or 1.5GiB")

@@ -226,7 +226,8 @@ class ModelCalls(Handlers):
     def _first_workers(self, version: ModelRecord | Deploy, deployer: str) -> tuple[NodeId, ...]:
         """Raises NotLeader."""
         leading = self._require_leader()
-        nodes = [node for node in leading.holders.candidates(version, deployer) if node not in leading.dispatch.paused]
+        paused = leading.holders.paused_for(version.model)
+        nodes = [node for node in leading.holders.candidates(version, deployer) if node not in paused]
         wanted = holders.workers_of(version, len(nodes))
         records = self._cluster.machine.registry.all_versions()
         load = holders.model_load(record for record in records if record.model != version.model)

@@ -115,10 +115,22 @@ class ModelHolders:
 
     def candidates(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
         """The present nodes that may hold this version."""
+        machine = self._cluster.machine
+        if (holder := machine.holder_of(version.model)) is None:
+            return self.eligible(version, deployer)
+        fit = fitting.nodes_for(machine.roster, version)
+        return [node.node for node in fit if node.node == holder and node.presence == "present"]
+
+    def eligible(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
+        """The same, wherever its volume is."""
         roster = self._cluster.machine.roster
         choose = holders.eligible_among if version.needs or self._has_ports(version) else holders.eligible
         nodes = choose(self._nodes_for(version, deployer), self._me, self._config.scheduler_works)
         return self.unconfined.candidates(nodes, roster, deployer, version.runtime)
+
+    def paused_for(self, model: str) -> frozenset[NodeId]:
+        """The nodes that get no new version of it. None could stand in for a volume's holder."""
+        return frozenset() if self._cluster.machine.holder_of(model) else self._dispatch.paused
 
     def gets_requests(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""
@@ -154,7 +166,7 @@ class ModelHolders:
             return unfit
         model, version = record.model, record.version
         able = self.candidates(record, deployer_of(record))
-        machine, paused = self._cluster.machine, self._dispatch.paused
+        machine, paused = self._cluster.machine, self.paused_for(model)
         pending, retried = machine.registry.pending(model), self._may_retry.pop((model, version), set())
         if not self.gets_requests(record) and (pending is None or version != pending.version):
             if not machine.ledger.needs(model, version):

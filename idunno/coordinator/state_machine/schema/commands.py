@@ -23,6 +23,7 @@ from idunno.coordinator.state_machine.schema import (
     retention_commands,
     secret_commands,
     team_commands,
+    volumes,
 )
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
@@ -214,6 +215,7 @@ class Configure(Record, frozen=True, tag="configure"):
 
 class Undeploy(Record, frozen=True, tag="undeploy"):
     model: str
+    delete_volume: bool = False  # else a name with one is refused; from state machine version 9 on
 
 
 class Rollback(Record, frozen=True, tag="rollback"):
@@ -453,6 +455,7 @@ Command: TypeAlias = (
     | secret_commands.SetTarget
     | secret_commands.SetOutbox
     | configs.SetConfig
+    | volumes.VolumeCommand
 )
 
 
@@ -490,6 +493,7 @@ SINCE: Final[dict[type[Any], int]] = {
     GrantPorts: 8,
     configs.SetConfig: 9,
     LinkFile: 9,
+    **dict.fromkeys(volumes.COMMANDS, 9),
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is
@@ -523,6 +527,8 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     secret_commands.SetSecret: "SetSecret",
     secret_commands.RemoveSecret: "RemoveSecret",
     configs.SetConfig: "SetConfig",
+    volumes.RestoreVolume: "RestoreVolume",
+    volumes.DeleteVolume: "DeleteVolume",
 }
 """The prefix of the key by which the state machine finds a repeated request (recent_requests.py).
 Keys are part of the replicated state: a class may be renamed, but its text here must never

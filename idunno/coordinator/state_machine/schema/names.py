@@ -78,6 +78,15 @@ def is_private(name: str) -> bool:
     return name.startswith(MODELS) and name.startswith(private_directory(model_of(name) or ""))
 
 
+def volume_directory(model: str, volume: int) -> str:
+    """The directory for the copies of the volume with this id. Only nodes write there."""
+    return f"{private_directory(model)}volume/{volume}/"
+
+
+def is_of_volume(name: str) -> bool:
+    return name.startswith(MODELS) and name.startswith(f"{private_directory(model_of(name) or '')}volume/")
+
+
 def description_name(model: str) -> str:
     """The name of what users say about the model. It lasts until the model is undeployed."""
     return f"{model_directory(model)}description/text"

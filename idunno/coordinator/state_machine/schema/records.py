@@ -219,7 +219,8 @@ class Configured(Record, frozen=True):
     ports: tuple[int, ...] = ()
     counts: WorkerCounts = WorkerCounts()
     overruled_by: str = ""  # who has since changed the variables, and has no right to the version's secrets
-    has_varied: bool = False  # it has ever had variables, secrets or ports of its name
+    has_varied: bool = False  # it has ever had variables, secrets, ports or a volume of its name
+    has_volume: bool = False
 
 
 NOT_CONFIGURED: Final = Configured()
@@ -291,6 +292,8 @@ def counts_of(record: ModelRecord) -> WorkerCounts:
 
 def has_one_process(record: ModelRecord) -> bool:
     """Whether the version has one process in the whole cluster, which may hold state."""
+    if record.configured.has_volume:
+        return True
     if not record.replication:
         return False
     return is_one_process(record.replication, counts_of(record))

@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema import (
     retention_commands,
     secret_commands,
     team_commands,
+    volumes,
 )
 from idunno.coordinator.state_machine.schema.records import NodeRecord, UserRecord, VersionRecord
 
@@ -170,6 +171,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     team_commands.Share: Done,
     team_commands.RecordChange: Done,
     key_commands.NoteKeyUse: Done,
+    **dict.fromkeys(volumes.COMMANDS, Done),
     secret_commands.SetSecret: Done,
     secret_commands.RemoveSecret: Done,
     secret_commands.SetTarget: Done,

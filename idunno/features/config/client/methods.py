@@ -21,8 +21,9 @@ from idunno.features.config.core import CONFIG
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
-from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, entries, memory_bytes, normal_host
+from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, entries, normal_host, size_bytes
 from idunno.models.hosted.variables import check_name, checked_variables
+from idunno.models.hosted.volumes import normal_path
 from idunno.models.runs.options import as_names
 from idunno.scheduler.api.calls import ByModel
 
@@ -60,6 +61,8 @@ class Configs(Base):
         hosts: Sequence[str] = (),
         public: bool | None = None,
         keep_logs: bool | None = None,
+        volumes: Sequence[str] = (),
+        volume_size: int | str = 0,
         unset: Sequence[str] = (),
         told: Callable[[str], None] | None = None,
     ) -> ConfigInfo:
@@ -71,7 +74,8 @@ class Configs(Base):
 
         The name gets its own copies of your `secrets`, and those in `env_file`. `memory` limits
         each process, as in "2GB". `health` is a path of the web app. Only admins add `hosts`, or
-        make them `public`. `told` gets notices.
+        make them `public`. `volumes` adds folders or files that outlast processes and versions, up
+        to `volume_size` (10 GB) in all: see `idunno docs volumes`. `told` gets notices.
 
         Raises InvalidArgument, PermissionDenied, Conflict, and ModelFailed if the model does not
         load with the new settings: they are stored all the same, and the old processes serve on.
@@ -86,7 +90,7 @@ class Configs(Base):
             env=variables,
             secrets=tuple(sorted({*names, *values})),
             network=checked_ports(network),
-            memory=memory_bytes(memory),
+            memory=size_bytes("memory", memory),
             workers=workers,
             min_workers=min_workers,
             max_workers=max_workers,
@@ -94,6 +98,8 @@ class Configs(Base):
             hosts=tuple(map(normal_host, as_names(hosts))),
             public=public or False,
             keep_logs=keep_logs or False,
+            volumes=tuple(map(normal_path, as_names(volumes))),
+            volume_size=size_bytes("volume_size", volume_size),
         )
         turned_off = [key for key, value in (("public", public), ("keep-logs", keep_logs)) if value is False]
         change = api.ChangeConfig(model, given, new_request(), (*as_names(unset), *turned_off), values)

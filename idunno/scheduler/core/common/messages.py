@@ -61,6 +61,7 @@ class Assignment(msgspec.Struct, frozen=True):
     is_writable: bool = False  # as in ModelRecord
     has_one_process: bool = False  # in the whole cluster; this may change while the worker holds it
     has_settings: bool = False  # its name has some, which the worker reads from its own state machine
+    has_volume: bool = False  # likewise
 
 
 class AskFiles(msgspec.Struct, frozen=True):

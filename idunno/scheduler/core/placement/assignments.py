@@ -142,6 +142,7 @@ def assignment_of(record: ModelRecord, *, is_untried: bool = False) -> Assignmen
         is_writable=record.is_writable,
         has_one_process=has_one_process(record),
         has_settings=record.configured.has_settings,
+        has_volume=record.configured.has_volume,
     )
 
 

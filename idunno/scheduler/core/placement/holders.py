@@ -75,6 +75,8 @@ def workers_of(version: ModelRecord | Deploy, nodes: int) -> int:
     """How many workers the version gets, of so many eligible `nodes`."""
     if isinstance(version, Deploy):
         counts = WorkerCounts(version.workers_wanted, version.workers_min, version.workers_max)
+    elif has_one_process(version):
+        return 1
     else:
         counts = counts_of(version)
     return 1 if is_one_process(version.replication, counts) else workers_wanted(*counts, nodes)

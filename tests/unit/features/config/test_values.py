@@ -9,7 +9,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.features.config.api import StoredConfig
 from idunno.features.config.core import settings_of
 from idunno.features.secrets.cli import read_secret
-from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed, entries, memory_bytes
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed, entries, size_bytes
 
 FULL = ModelConfig(
     {"A": "1", "b.c": ""}, ("S",), (443, 5432), 2 * 10**9, 3, 2, 4, "/up?x=1", ("a.example",), True, True
@@ -46,13 +46,13 @@ def test_a_variable_can_become_a_secret_and_the_reverse():
     ],
 )
 def test_a_memory_limit_is_shown_as_it_can_be_typed(text, size):
-    assert memory_bytes(text) == memory_bytes(entries(ModelConfig(memory=size))["memory"]) == size
+    assert size_bytes("memory", text) == size_bytes("memory", entries(ModelConfig(memory=size))["memory"]) == size
 
 
 @pytest.mark.parametrize("text", ["2", "0", "512", "2G", "1,5GB", "0GB", "-1GB", "much"])
 def test_an_ambiguous_memory_limit_is_refused(text):
     with pytest.raises(InvalidArgument):
-        changed(NO_CONFIG, ModelConfig(memory=memory_bytes(text)))
+        changed(NO_CONFIG, ModelConfig(memory=size_bytes("memory", text)))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,164 @@
+"""The volumes of models' names, and their commands, from state machine version 9 on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, TypeAlias, get_args
+
+from idunno.base.errors import NotFound
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.schema.records import Record
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+
+COPIES_KEPT: Final = 3
+COPY_FILES_MAX: Final = 1_000
+
+
+class VolumeCopy(Record, frozen=True):
+    """The files of a volume at one moment, in SDFS."""
+
+    number: int  # `next_copy` of its volume
+    at_ms: int  # that moment, in state machine time
+    size: int  # the bytes of the app's files
+    files: tuple[str, ...]  # all that it needs below `volume_directory`; copies may share some
+
+
+class VolumeRecord(Record, frozen=True):
+    """Where a name's volume is. Its paths and size limit are settings of the name."""
+
+    model: str
+    id: int  # no other volume ever has it
+    epoch: int = 0  # it grows with each change of the holder
+    holder: NodeId | None = None  # None: the next worker of the model
+    holder_name: str = ""  # for messages, also once that node is removed
+    is_open: bool = False  # the holder has the folder of this epoch, and may have written to it
+    source: int = 0  # the copy from which the folder is filled, or the last one made of it; 0: none
+    copies: tuple[VolumeCopy, ...] = ()  # the newest first
+    target: NodeId | None = None  # of a planned move
+    must_release: bool = False  # the target is prepared
+    move_error: str = ""  # why the last move was called off
+    # These are as in the last ReportVolume.
+    error: str = ""
+    is_full: bool = False
+    is_missing: bool = False
+
+    @property
+    def source_copy(self) -> VolumeCopy | None:
+        return self.copy(self.source)
+
+    @property
+    def newest_copy(self) -> int:
+        """Its number; 0: there is none."""
+        return self.copies[0].number if self.copies else 0
+
+    @property
+    def next_copy(self) -> int:
+        return self.newest_copy + 1
+
+    def copy(self, number: int) -> VolumeCopy | None:
+        return next((one for one in self.copies if one.number == number), None)
+
+    def needs_file(self, name: str) -> bool:
+        return any(name in one.files for one in self.copies)
+
+
+class InEpoch(Record, frozen=True):
+    """A command that is refused with Conflict unless the volume still has this id and epoch."""
+
+    model: str
+    id: int
+    epoch: int
+
+
+class OpenVolume(InEpoch, frozen=True, tag="open-volume"):
+    """The holder has made the folder. No process may start before this is applied."""
+
+
+class RecordCopy(InEpoch, frozen=True, tag="record-copy"):
+    copy: VolumeCopy
+
+
+class ReportVolume(InEpoch, frozen=True, tag="report-volume"):
+    """The holder's present troubles."""
+
+    error: str = ""  # why it cannot copy or open the volume
+    is_full: bool = False
+    is_missing: bool = False  # its disk lacks the folder of this epoch
+
+
+class MoveVolume(InEpoch, frozen=True, tag="move-volume"):
+    """Begin a planned move."""
+
+    node: NodeId
+    reason: str = ""
+
+
+class AnswerMove(InEpoch, frozen=True, tag="answer-move"):
+    """The target of a move is prepared. With an error, the move is called off."""
+
+    node: NodeId
+    error: str = ""
+
+
+class ReleaseVolume(InEpoch, frozen=True, tag="release-volume"):
+    """The holder has ended the process, so the target takes over."""
+
+    copy: VolumeCopy | None = None  # None: nothing has changed since the last one
+
+
+class RestoreVolume(InEpoch, frozen=True, tag="restore-volume"):
+    """Give up the lost holder's files. The proposer has waited until its lease ran out."""
+
+    copy: int
+
+
+class DeleteVolume(Record, frozen=True, tag="delete-volume"):
+    model: str
+
+
+VolumeCommand: TypeAlias = (
+    OpenVolume | RecordCopy | ReportVolume | MoveVolume | AnswerMove | ReleaseVolume | RestoreVolume | DeleteVolume
+)
+COMMANDS: Final = get_args(VolumeCommand)
+
+
+class VolumeTable:
+    """The names that have a volume."""
+
+    def __init__(self, records: Iterable[VolumeRecord] = (), last_id: int = 0) -> None:
+        self._records = {record.model: record for record in records}
+        self._last_id = last_id
+
+    def capture(self) -> Iterator[Row]:
+        rows: list[Row] = [
+            ("volume", record, 1 + sum(len(one.files) for one in record.copies)) for record in self.records()
+        ]
+        if self._last_id:
+            rows.append(("volume-id", self._last_id, 1))
+        return iter(rows)
+
+    def records(self) -> list[VolumeRecord]:
+        return list(self._records.values())
+
+    def held_by(self, node: NodeId) -> list[VolumeRecord]:
+        return [record for record in self._records.values() if record.holder == node]
+
+    def find(self, model: str) -> VolumeRecord | None:
+        return self._records.get(model)
+
+    def get(self, model: str) -> VolumeRecord:
+        """Raises NotFound."""
+        if (record := self.find(model)) is None:
+            raise NotFound(f"{model[:80]!r} has no volume, or has not started with it yet: see `idunno volume ls`")
+        return record
+
+    def new_id(self, now_ms: int) -> int:
+        """It follows the time, so that a cluster that is restored to an older state repeats none."""
+        self._last_id = max(self._last_id + 1, now_ms)
+        return self._last_id
+
+    def put(self, record: VolumeRecord) -> None:
+        self._records[record.model] = record
+
+    def remove(self, model: str) -> None:
+        del self._records[model]

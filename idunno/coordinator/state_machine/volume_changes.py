@@ -1,0 +1,229 @@
+"""The handlers for volumes (decision 94). The rules of machine.py apply.
+
+Rule 1: While a name has paths, only the holder of its volume is a worker of any of its versions.
+Rule 2: An open volume gets another holder only by a release or a restore.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
+from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema import volumes as v
+from idunno.coordinator.state_machine.schema.names import volume_directory
+from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
+from idunno.coordinator.state_machine.state.registry import ERROR_MAX
+
+NAMES_SLICE: Final = 1_000
+
+
+# -- placement -------------------------------------------------------------------------------------
+
+
+def confine_to_holder(machine: MachineState, model: str) -> None:
+    """Keep rule 1. A volume without a holder gets the worker that the scheduler has chosen."""
+    if not machine.configs.of(model).volumes:
+        return
+    if machine.holder_of(model) is None and (node := _first_worker(machine, model)) is not None:
+        volume = machine.volumes.find(model) or VolumeRecord(model, machine.volumes.new_id(machine.now_ms))
+        machine.volumes.put(_next_epoch(machine, volume, node, volume.source))
+    _unassign_others(machine, model)
+
+
+def _first_worker(machine: MachineState, model: str) -> NodeId | None:
+    present = machine.roster.present_nodes()
+    workers = (worker for version in machine.volume_versions(model) for worker in version.workers)
+    return next((worker.node for worker in workers if worker.state != "failed" and worker.node in present), None)
+
+
+def _unassign_others(machine: MachineState, model: str) -> None:
+    if not machine.configs.of(model).volumes:
+        return
+    holder, why = machine.holder_of(model), "it does not hold the volume"
+    for version in machine.registry.versions(model):
+        for worker in version.workers:
+            if worker.node != holder:
+                machine.registry.unassign(model, version.version, worker.node, why, machine.roster.name)
+
+
+def _next_epoch(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> VolumeRecord:
+    name = machine.roster.name(node) if node else ""
+    return VolumeRecord(volume.model, volume.id, volume.epoch + 1, node, name, source=source, copies=volume.copies)
+
+
+def _change_holder(machine: MachineState, volume: VolumeRecord, node: NodeId | None, source: int) -> Done:
+    machine.volumes.put(_next_epoch(machine, volume, node, source))
+    _start_again(machine, volume.model)
+    return Done()
+
+
+def _start_again(machine: MachineState, model: str) -> None:
+    _unassign_others(machine, model)
+    machine.retry_failed(model)
+    machine.emit(e.ModelChanged(model))
+
+
+def _current(machine: MachineState, command: v.InEpoch) -> VolumeRecord:
+    """Raises Conflict."""
+    volume = machine.volumes.find(command.model)
+    if volume is None or (volume.id, volume.epoch) != (command.id, command.epoch):
+        raise Conflict(f"the volume of {command.model[:80]} was moved or deleted meanwhile: see `idunno volume ls`")
+    return volume
+
+
+def _store(machine: MachineState, volume: VolumeRecord) -> Done:
+    done = Done(changed=volume != machine.volumes.find(volume.model))
+    machine.volumes.put(volume)
+    return machine.emit_if(done, e.ModelChanged(volume.model))
+
+
+# -- the holder's reports --------------------------------------------------------------------------
+
+
+def _held(machine: MachineState, command: v.InEpoch, caller: Caller) -> VolumeRecord:
+    """Raises Conflict."""
+    volume = _current(machine, command)
+    if volume.holder != caller.actor.name or machine.is_lost(volume):
+        raise Conflict(f"this node does not hold the volume of {volume.model}: see `idunno volume ls`")
+    return volume
+
+
+def _open(machine: MachineState, command: v.OpenVolume, caller: Caller) -> Done:
+    return _store(machine, replace(_held(machine, command, caller), is_open=True))
+
+
+def _report(machine: MachineState, command: v.ReportVolume, caller: Caller) -> Done:
+    error = command.error[:ERROR_MAX]
+    volume = replace(
+        _held(machine, command, caller), error=error, is_full=command.is_full, is_missing=command.is_missing
+    )
+    if volume.must_release and (error or volume.is_missing):
+        volume = _called_off(volume, f"{volume.holder_name} cannot copy it: {error or 'its folder is missing'}")
+    return _store(machine, volume)
+
+
+def _record_copy(machine: MachineState, command: v.RecordCopy, caller: Caller) -> Done:
+    return _store(machine, _add_copy(machine, _held(machine, command, caller), command.copy))
+
+
+def _add_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> VolumeRecord:
+    """Returns the volume with the copy, and removes the files that only its oldest copy needed."""
+    if copy in volume.copies:
+        return volume
+    _check_copy(machine, volume, copy)
+    copies = (copy, *volume.copies)[: v.COPIES_KEPT]
+    kept = {name for one in copies for name in one.files}
+    machine.remove_files([name for one in volume.copies for name in one.files if name not in kept])
+    return replace(volume, copies=copies, source=copy.number)
+
+
+def _check_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> None:
+    if not volume.is_open or copy.number != volume.next_copy:
+        raise Conflict(f"the volume of {volume.model} does not expect copy {copy.number}: make another")
+    if not 1 <= len(copy.files) <= v.COPY_FILES_MAX:
+        raise InvalidArgument(f"a copy has {len(copy.files)} stored files: it must have 1 to {v.COPY_FILES_MAX}")
+    for name in copy.files:
+        if not name.startswith(volume_directory(volume.model, volume.id)) or machine.namespace.find(name) is None:
+            raise NotFound(f"{name[:200]} is no stored file of this volume: put it first")
+
+
+# -- moves -----------------------------------------------------------------------------------------
+
+
+def _move(machine: MachineState, command: v.MoveVolume, caller: Caller) -> Done:
+    volume, target = _current(machine, command), machine.roster.node(command.node).node
+    if target == volume.target:
+        return Done(changed=False)
+    if target == volume.holder:
+        return _store(machine, _called_off(volume, ""))
+    if not volume.is_open:  # nothing was written in this epoch
+        return _change_holder(machine, volume, target, volume.source)
+    return _store(machine, replace(volume, target=target, must_release=False, move_error=""))
+
+
+def _answer_move(machine: MachineState, command: v.AnswerMove, caller: Caller) -> Done:
+    volume = _current(machine, command)
+    if volume.target != command.node:
+        return Done(changed=False)
+    return _store(machine, _called_off(volume, command.error) if command.error else replace(volume, must_release=True))
+
+
+def _called_off(volume: VolumeRecord, why: str) -> VolumeRecord:
+    return replace(volume, target=None, must_release=False, move_error=why[:ERROR_MAX])
+
+
+def _release(machine: MachineState, command: v.ReleaseVolume, caller: Caller) -> Done:
+    volume = _held(machine, command, caller)
+    if not volume.must_release:
+        raise Conflict(f"the move of the volume of {volume.model} was called off: see `idunno volume ls`")
+    if command.copy is not None:
+        volume = _add_copy(machine, volume, command.copy)
+    return _change_holder(machine, volume, volume.target, volume.source)
+
+
+# -- restoring and deleting ------------------------------------------------------------------------
+
+
+def check_restore(machine: MachineState, volume: VolumeRecord, number: int) -> VolumeCopy:
+    """Returns that copy, or for 0 the one that is closest to the lost files. Raises Conflict,
+    NotFound."""
+    model, holder = volume.model, volume.holder_name
+    if volume.is_open and not volume.is_missing and not machine.is_lost(volume):
+        raise Conflict(
+            f"{holder} holds the volume of {model}, and may have newer files than any copy: "
+            f"if that machine is lost for good, let an admin run `idunno remove {holder}` first"
+        )
+    if not volume.copies:
+        raise NotFound(f"the volume of {model} has no copy: `idunno volume delete {model}` starts with a new volume")
+    return kept_copy(volume, number or volume.source)
+
+
+def kept_copy(volume: VolumeRecord, number: int) -> VolumeCopy:
+    """Raises NotFound."""
+    if (copy := volume.copy(number)) is None:
+        raise NotFound(f"the volume of {volume.model} has no such copy: see `idunno volume show {volume.model}`")
+    return copy
+
+
+def _restore(machine: MachineState, command: v.RestoreVolume, caller: Caller) -> Done:
+    def restore() -> Done:
+        volume = _current(machine, command)
+        return _change_holder(machine, volume, None, check_restore(machine, volume, command.copy).number)
+
+    return machine.once(command, command.model, caller, restore)
+
+
+def _delete(machine: MachineState, command: v.DeleteVolume, caller: Caller) -> Done:
+    def delete() -> Done:
+        remove_volume(machine, machine.volumes.get(command.model))
+        _start_again(machine, command.model)
+        return Done()
+
+    return machine.once(command, command.model, caller, delete)
+
+
+def remove_volume(machine: MachineState, volume: VolumeRecord) -> None:
+    """Forget the volume and its copies. The holder then deletes its folder."""
+    directory = volume_directory(volume.model, volume.id)
+    machine.volumes.remove(volume.model)
+    machine.namespace.abort_below(directory)
+    while names := machine.namespace.names(directory, "", NAMES_SLICE)[0]:
+        machine.remove_files(names)
+
+
+HANDLERS: Final[Handlers] = {
+    v.OpenVolume: _open,
+    v.ReportVolume: _report,
+    v.RecordCopy: _record_copy,
+    v.MoveVolume: _move,
+    v.AnswerMove: _answer_move,
+    v.ReleaseVolume: _release,
+    v.RestoreVolume: _restore,
+    v.DeleteVolume: _delete,
+}
