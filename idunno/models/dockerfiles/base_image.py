@@ -14,6 +14,8 @@ from idunno.models.dockerfiles.listing import Listing
 from idunno.models.dockerfiles.project import Project
 from idunno.models.dockerfiles.serving import Serving
 from idunno.models.kinds.releases import numbers_of
+from idunno.models.needs.code import Code
+from idunno.models.needs.programs import programs_of, tesseract_languages
 from idunno.models.packages.choosing import library_of
 from idunno.models.projects.declarations import declared_pythons
 from idunno.models.projects.folder import Folder, joined
@@ -127,10 +129,16 @@ def _implied(project: Project, serving: Serving, listing: Listing) -> Iterator[t
         yield from ((name, packages) for name in users.split() if name in listing.names)
     if listing.needs_git:
         yield "Git requirements", "git"
-    words = set(serving.words)
+    code = Code.in_folder(project.folder, serving.modules)
+    yield from (
+        ("pytesseract", f"tesseract-ocr-{name.replace('_', '-')}") for name in sorted(tesseract_languages(code))
+    )
+    words = {*serving.words, *(one.name for one in programs_of(code))}
     for text in map(project.folder.text, serving.modules):
         if _RUNS_PROGRAMS.search(text):
             words.update(re.findall(r"""["'](?:/usr/bin/)?([\w-]+)(?=["' ])""", text))
-        if "gradio" in listing.names and re.search(r"\.(Audio|Video)\(", text):
+        if "gradio" in listing.names and re.search(
+            r"""\.(Audio|Video|Microphone)\(|["'](audio|video|mic\w*)["']""", text
+        ):
             yield "gradio", "ffmpeg"
     yield from ((f"the program {name}", its) for name, its in libraries.PROGRAMS.items() if name in words)

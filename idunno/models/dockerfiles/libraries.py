@@ -53,10 +53,18 @@ SERVERS: Final = {name: name_of(name) for name in _SERVERS.split()} | {
 }
 """The package of each program or worker class that a command may name."""
 _FRAMEWORKS: Final = """aiohttp bentoml bottle cherrypy dash django falcon gradio hypercorn librosa litestar litserve
-pdf2image pydub pytesseract quart sanic sentence_transformers soundfile streamlit tornado ultralytics"""
-MODULES: Final = (
-    IMPORTS | {name: name_of(name) for name in _FRAMEWORKS.split()} | {"rest_framework": "djangorestframework"}
-)
+pdf2image pydub pytesseract quart sanic sentence_transformers soundfile streamlit tornado ultralytics accelerate
+chromadb diffusers easyocr faster_whisper huggingface_hub langchain langchain_chroma langchain_community langchain_core
+langchain_huggingface langchain_text_splitters pdfplumber pymupdf pypdf PyPDF2 qdrant_client safetensors sentencepiece
+timm tokenizers torchaudio"""
+_OTHER_NAMES: Final = {
+    "rest_framework": "djangorestframework",
+    "docx": "python-docx",
+    "faiss": "faiss-cpu",
+    "fitz": "pymupdf",
+    "whisper": "openai-whisper",
+}
+MODULES: Final = IMPORTS | {name: name_of(name) for name in _FRAMEWORKS.split()} | _OTHER_NAMES
 """The packages behind well-known imports."""
 VARIABLES: Final = {
     "gradio": {"GRADIO_ANALYTICS_ENABLED": "False"},

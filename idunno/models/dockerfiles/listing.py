@@ -18,6 +18,7 @@ from idunno.models.dockerfiles.project import Project
 from idunno.models.dockerfiles.serving import Serving
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for, saved_releases
+from idunno.models.needs.code import Code
 from idunno.models.packages.choosing import Survey, library_of, survey
 from idunno.models.packages.known_packages import OUTDATED
 from idunno.models.packages.own_package import PROJECT_FILES, own_package
@@ -25,6 +26,7 @@ from idunno.models.packages.package_lists import listed_in, toml_in
 from idunno.models.packages.selection import Listed, PackageList, Selection
 from idunno.models.packages.stored_list import open_list, reading
 from idunno.models.projects.folder import joined
+from idunno.models.projects.readme import readme_packages
 from idunno.models.requirements import CONSTRAINT, WHEELS, split_hashes
 from idunno.models.requirements.indexes import is_cuda
 from idunno.models.requirements.lines import lines_of, name_of
@@ -238,18 +240,36 @@ def _add_lacking(
             listing.added.append(line)
             listed.add(library_of(name_of(line)))
 
+    if found.chosen is None and (told := readme_packages(project.folder, serving.places)):
+        listing.added += [line for line in told if library_of(name_of(line)) not in listed]
+        listed.update(library_of(name_of(line)) for line in told)
+        project.notes.append(
+            f"it has no list of packages, so it gets those of its README's `pip install`: {some_of(told, 30)}"
+        )
+
     known = {name.replace("-", "_"): name for name in unselected} | libraries.MODULES
     if project.manifest.source == "README.md":  # every Space has these
         known |= {name: name_of(name) for name in ("spaces", "datasets", "huggingface_hub")}
     needed = {known[name] for name in found.imported if name in known} | set(_servers(serving))
     if "keras" in needed - listed and not (needed | listed) & {"tensorflow", "torch", "jax"}:
         needed.add("tensorflow")  # Keras declares no backend
+    if _lacks_torch(project, serving, needed | listed):
+        needed.add("torch")
     if lacking := sorted(unselected.get(name, name) for name in needed if library_of(name) not in listed):
         listing.added += lacking
         project.notes.append(f"added, because the project uses them and does not list them: {', '.join(lacking)}")
     unknown = sorted(name for name in found.imported - known.keys() if name.isidentifier())
     if found.chosen is None and (unknown := [name for name in unknown if name_of(name) not in listed]):
         project.warnings.append(f"no package is guessed for {some_of(unknown)}: list the packages in requirements.txt")
+
+
+def _lacks_torch(project: Project, serving: Serving, packages: set[str]) -> bool:
+    """Transformers declares no backend either, and its tokenizers need none."""
+    if "transformers" not in packages or packages & {*libraries.WITH_TORCH, "tensorflow", "flax", "optimum"}:
+        return False
+    return bool(
+        Code.in_folder(project.folder, serving.modules).calls(r"transformers\.(pipeline|(?!TF)\w*(Model|For).*)")
+    )
 
 
 def _servers(serving: Serving) -> Iterator[str]:

@@ -8,12 +8,15 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.code_paths import UNKNOWN, CodePaths
 from idunno.models.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
 from idunno.models.starts.python_code import is_main_test
+
+BY_FILE: Final = "<project>"
+"""Stands for the project's folder in a path that begins with `__file__`."""
 
 
 class Origin(NamedTuple):
@@ -69,6 +72,11 @@ class Code:
         matches = re.compile(pattern).fullmatch
         return [call for call in self._calls if matches(call.name)]
 
+    def later_calls(self, pattern: str) -> list[Call]:
+        """Those that a request may make. Streamlit runs its whole script for each."""
+        scripts = self.importers("streamlit")
+        return [call for call in self.calls(pattern) if call.file in scripts or call.node in self._in_functions]
+
     def importers(self, package: str) -> list[str]:
         """The modules that import a package, or a part of it."""
         return [
@@ -95,8 +103,14 @@ class Code:
         return {*self.files, *folders, *(above for one in folders for above in parents(one))}
 
     @cached_property
+    def _in_functions(self) -> set[ast.AST]:
+        every = (node for tree in self.trees.values() for node in ast.walk(tree))
+        functions = (node for node in every if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
+        return {node for function in functions for node in ast.walk(function) if isinstance(node, ast.Call)}
+
+    @cached_property
     def _paths(self) -> CodePaths:
-        return CodePaths(self.trees)
+        return CodePaths({f"{BY_FILE}/{name}": tree for name, tree in self.trees.items()})
 
     @cached_property
     def _calls(self) -> list[Call]:

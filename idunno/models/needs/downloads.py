@@ -10,7 +10,7 @@ from itertools import islice, product
 from typing import Final, NamedTuple
 
 from idunno.base.text import one_line
-from idunno.models.needs.code import Call, Code, dotted
+from idunno.models.needs.code import BY_FILE, Call, Code, dotted
 from idunno.models.projects.folder import Folder
 
 DOWNLOADS_MAX: Final = 50
@@ -149,7 +149,7 @@ def _literals(code: Code, file: str, node: ast.expr) -> list[str]:
         is_plain = all(isinstance(part, ast.Constant | ast.List | ast.Tuple | ast.Load) for part in ast.walk(one))
         if is_plain or _is_of_library(code, file, dotted(one)):
             return [ast.unparse(one)]
-    return list(map(repr, code.strings(node)))
+    return [repr(text.replace(f"./{BY_FILE}", ".")) for text in code.strings(node)]
 
 
 def _assigned(tree: ast.Module, name: str) -> list[ast.expr]:

@@ -29,7 +29,7 @@ from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.packages.choosing import LISTS, Packages, cannot_install, packages_of
 from idunno.models.packages.selection import DEVELOPMENT
-from idunno.models.projects import apps, saved_models, sending
+from idunno.models.projects import apps, own_servers, saved_models, sending
 from idunno.models.projects.apps import App
 from idunno.models.projects.declarations import declared_pythons
 from idunno.models.projects.drafts import draft_advice
@@ -82,7 +82,7 @@ def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptio
             return _of_app(folder, likely, every, options)
         if likely:
             raise InvalidArgument(f"{error}; or serve its web app:\n\n{_commands(folder, likely, options)}") from None
-        found = saved_models.only_model(folder, error, api, choices, options)
+        found = _only_model(folder, error, api, choices, options)
         return _finished(path, found, Launch(), options, folder, is_discovered=True)
     if likely and _could_not_load(folder, found):
         return _of_app(folder, likely, every, options)
@@ -92,8 +92,38 @@ def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptio
         others = filter(None, [*saved_models.unusable_apps(folder), draft_advice(path, folder.files)])
         warnings = [f"only the model file is served; {text}" for text in others]
         found = replace(found, warnings=[*saved_models.unserved_servers(folder), *warnings])
+    elif not (likely or api) and _may_be_part_of_server(folder, found):
+        found = replace(found, warnings=[*found.warnings, *saved_models.unserved_servers(folder)])
     found = _with_ignored(folder, found, likely, options)
     return _finished(path, found, Launch(), options, folder, is_discovered=False)
+
+
+def _only_model(
+    folder: Folder, error: InvalidArgument, api: str, choices: Choices, options: ProjectOptions
+) -> FoundModel:
+    """If there is none, a script with its own server is the likelier thing to serve."""
+    try:
+        return saved_models.only_model(folder, error, api, choices, options)
+    except InvalidArgument as refusal:
+        if (
+            api
+            or choices
+            or "which is not served" in str(refusal)
+            or not (servers := saved_models.unserved_servers(folder))
+        ):
+            raise
+        reason = str(refusal).partition("\n\n")[0]
+        raise InvalidArgument(f"{servers[0]}. As for a model alone, {reason}") from None
+
+
+def _may_be_part_of_server(folder: Folder, found: FoundModel) -> bool:
+    """Many a Gradio app imports a model.py, or lies beside its weights."""
+    if "model.toml" in folder.files:
+        return False
+    servers = [one for one in own_servers.servers_in(folder) if one.library != "bentoml"]
+    if found.runtime == "python":
+        return any(_entry(found)["entry"] in folder.imported(one.file)[0] for one in servers)
+    return bool(servers)
 
 
 def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:

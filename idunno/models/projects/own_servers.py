@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import posixpath
 import re
 from collections.abc import Callable, Iterator, Sequence
@@ -9,6 +10,7 @@ from typing import Final, NamedTuple
 
 from idunno.models.projects.apps import APPS_MAX, ASIDE
 from idunno.models.projects.folder import TESTS, Folder
+from idunno.models.projects.readme import is_run_by_readme
 
 _SIGNS: Final = {
     "bentoml": r"^@(bentoml\.)?service\b|\bbentoml\.(legacy\.)?Service\(",
@@ -44,12 +46,22 @@ def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
         lambda one: not ASIDE.search(one.file),
         lambda one: one.file not in imported and "/pages/" not in f"/{one.file}",
         lambda one: one.library not in ("gradio", "streamlit"),  # beside an API, these are its clients
+        lambda one: not _only_defines(folder.tree(one.file)),
+        lambda one: is_run_by_readme(folder, one.file),
         lambda one: not posixpath.dirname(one.file),
         lambda one: _USUAL_NAME.fullmatch(one.file),
     ]
     for sign in signs:
         servers = list(filter(sign, servers)) or servers
     return list(servers)
+
+
+def _only_defines(tree: ast.Module) -> bool:
+    """Whether it is a helper, whose functions nothing calls. BentoML's services are classes."""
+    statements = tree.body[1:] if ast.get_docstring(tree) else tree.body
+    return bool(statements) and all(
+        isinstance(one, ast.Import | ast.ImportFrom | ast.FunctionDef) for one in statements
+    )
 
 
 def library_in(text: str, with_imported: Callable[[], str]) -> str:

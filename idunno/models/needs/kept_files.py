@@ -1,0 +1,127 @@
+# Finds the files in which a project keeps what its users send: databases, indexes and uploads.
+#
+# Rule 1: only a path that a function writes, and that the code reads again, counts. A volume limits
+#         an app to one process, and would keep a shipped file from changing with a deploy.
+from __future__ import annotations
+
+import ast
+import posixpath
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from idunno.models.hosted.changed_files import is_data
+from idunno.models.kinds.code_paths import UNKNOWN
+from idunno.models.needs.code import BY_FILE, Call, Code
+from idunno.models.projects.folder import joined
+
+PATHS_MAX: Final = 8
+_CHANGES_ROWS: Final = re.compile(r"(?is)\s*((insert|replace)( or \w+)? into|update \w+\s+set|delete from)\s")
+_SQLITE_URL: Final = re.compile(r"sqlite(?:\+\w+)?:///([^?]+)")
+_ADDS_VECTORS: Final = r".*\.(add|upsert|insert|(add|from)_(documents|texts)|upload_\w+|create_table)"
+_OPENS_STORE: Final = r"chromadb\.PersistentClient|lancedb\.connect"
+_LISTS_FOLDER: Final = r"os\.(listdir|scandir|walk)|.*(send_from_directory|Directory(Loader|Reader))"
+_STATE: Final = (".json", ".jsonl", ".csv")
+_BESIDE_AN_INDEX: Final = (*_STATE, ".pkl", ".pickle", ".npy", ".txt")
+
+
+class KeptPath(NamedTuple):
+    """A file, or a folder with a slash at its end, and a module that writes there."""
+
+    path: str
+    file: str
+
+
+def kept_paths(code: Code, directory: str) -> list[KeptPath]:
+    """Relative to the app's working directory, which is `directory` in the project."""
+    paths: dict[str, str] = {}
+    for written, file in (*_databases(code), *_vector_stores(code), *_own_files(code)):
+        if path := _volume_for(code, written, directory):
+            paths.setdefault(path, file)
+    folders = [path for path in paths if path.endswith("/")]
+    outermost = [path for path in paths if not any(path.startswith(one) for one in folders if one != path)]
+    return [KeptPath(path, paths[path]) for path in sorted(outermost)[:PATHS_MAX]]
+
+
+def _volume_for(code: Code, written: str, directory: str) -> str:
+    """The file's folder if that has nothing else of the project; "" if it needs no volume."""
+    name = joined(f".{written.rpartition(BY_FILE)[2]}") if BY_FILE in written else joined(directory, written)
+    if not name or re.search(r"[*:$]|^\.\.", name) or not name.isprintable():
+        return ""
+    is_folder, parent = written.endswith("/"), posixpath.dirname(name)
+    if not is_data(f"{name}/_" if is_folder else name):
+        return ""
+    if not is_folder and parent and not parent.startswith(("/", "~")) and set(_files_in(code, parent)) <= {name}:
+        name, is_folder = parent, True
+    if any(one.endswith(".py") for one in _files_in(code, name)):
+        return ""
+    path = name if name.startswith("/") else posixpath.relpath(name, directory or ".")
+    return f"{path}/" if is_folder else path
+
+
+def _files_in(code: Code, folder: str) -> list[str]:
+    return [name for name in code.files if name.startswith(f"{folder}/") and "/." not in name]
+
+
+def _databases(code: Code) -> Iterator[KeptPath]:
+    statements = (one for call in code.later_calls(r".*\.execute\w*") for one in code.patterns(call.argument(0)))
+    if not (
+        any(map(_CHANGES_ROWS.match, statements)) or code.later_calls(r"(?i).*(session|db)\.add(_all)?|.*\.to_sql")
+    ):
+        return
+    for call in code.calls(r"(sqlite3|aiosqlite|duckdb)\.connect"):
+        yield from (KeptPath(path, call.file) for path in code.strings(call.argument(0, "database")))
+    for file, tree in code.trees.items():
+        texts = (node for node in ast.walk(tree) if isinstance(node, ast.Constant | ast.JoinedStr | ast.BinOp))
+        for url in (found for node in texts for text in code.strings(node) if (found := _SQLITE_URL.match(text))):
+            is_in_instance = code.importers("flask_sqlalchemy") and not code.has(url[1], file)
+            yield KeptPath(posixpath.join("instance" if is_in_instance else "", url[1]), file)
+
+
+def _vector_stores(code: Code) -> Iterator[KeptPath]:
+    if not code.later_calls(_ADDS_VECTORS):
+        return
+    folders = [(call, call.argument(0, "path", "uri") or ast.Constant("chroma")) for call in code.calls(_OPENS_STORE)]
+    others = [
+        *((call, call.argument(None, "persist_directory", "persist_dir")) for call in code.calls(".*")),
+        *((call, call.argument(None, "path")) for call in code.calls(r"qdrant_client\.\w+")),
+        *((call, call.argument(0, "folder_path")) for call in code.later_calls(r".*\.save_local")),
+    ]
+    for call, argument in (*folders, *others):
+        yield from (KeptPath(f"{path}/", call.file) for path in code.strings(argument))
+    for call in code.later_calls(r"faiss\.write_index"):
+        yield from (KeptPath(path, call.file) for path in code.strings(call.argument(1)))
+
+
+def _own_files(code: Code) -> Iterator[KeptPath]:
+    """A table that it reads again, and a folder that it lists or serves."""
+    opens = code.calls(r"(aiofiles\.)?open")
+    writes = [call for call in code.later_calls(r"(aiofiles\.)?open") if _is_for_writing(code, call)]
+    writes += code.later_calls(r".*\.(save|to_csv|write_text|write_bytes)")
+    if not writes:
+        return
+    reads = [call for call in opens if not _is_for_writing(code, call)]
+    reads += code.calls(rf"numpy\.load|.*\.(read_csv|read_text|iterdir|r?glob)|{_LISTS_FOLDER}")
+    read = {joined(path) for call in reads for path in _paths(code, call)}
+    suffixes = _BESIDE_AN_INDEX if code.later_calls(r"faiss\.write_index") else _STATE
+    for call in writes:
+        for path in map(joined, _paths(code, call)):
+            folder = posixpath.dirname(path.partition(UNKNOWN)[0])
+            if UNKNOWN in path and folder and folder in read:
+                yield KeptPath(f"{folder}/", call.file)
+            elif path in read and path.endswith(suffixes):
+                yield KeptPath(path, call.file)
+
+
+def _is_for_writing(code: Code, call: Call) -> bool:
+    return any(re.search("[wax+]", mode) for mode in code.strings(call.argument(1, "mode")))
+
+
+def _paths(code: Code, call: Call) -> list[str]:
+    """A method of Path has it before the dot."""
+    function = call.node.func
+    if call.name == "glob.glob":
+        return list(map(posixpath.dirname, code.patterns(call.argument(0))))
+    if isinstance(function, ast.Attribute) and function.attr.endswith(("_text", "_bytes", "iterdir", "glob")):
+        return code.patterns(function.value)
+    return code.patterns(call.argument(0))
