@@ -14,7 +14,7 @@ import click
 from idunno.base.compat import batch_rejection_in, unanswered_replay_in
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import owners, render
-from idunno.cli.common.container_offer import offering_container
+from idunno.cli.common.command_offer import offering_command
 from idunno.cli.common.deployed import show_deployed
 from idunno.cli.common.options import BATCH, LOCAL, MODEL, TEXT, Count, Section, command, repeated, settings
 from idunno.cli.common.project_options import (
@@ -164,7 +164,7 @@ class DeployOptions(ProjectFlags):
     help="Do not ask before taking over another user's model, dropping options of the serving version, or serving a "
     "version that fails all recent rows.",
 )
-@offering_container
+@offering_command
 def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 

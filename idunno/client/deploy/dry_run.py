@@ -10,9 +10,9 @@ from pathlib import Path
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.announcing import settings_note
 from idunno.client.deploy.container_choice import is_container, remembered_note
-from idunno.client.deploy.container_hint import ContainerHint
 from idunno.client.deploy.env_files import check_hides_secrets
 from idunno.client.deploy.finding import find_local_files
+from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.predictions import encoded
 from idunno.features.replicas import client as replicas
@@ -36,7 +36,7 @@ class DeployPlan:
     notes: list[str]  # what was chosen
     warnings: list[str]  # what the version would lack
     dockerfile: str = ""  # the text that builds its container's image; `files` is then what the build gets
-    hint: str = ""  # the `--container` command, if that would end a warning
+    hint: str = ""  # the whole command, if that would end a warning
 
 
 def plan_deploy(
@@ -104,23 +104,30 @@ def dry_run(request: DeployRequest, path: str | os.PathLike[str], *, remembers_c
     """The steps of a deploy that need no cluster. Raises InvalidArgument, OSError."""
     access = Access(tuple(request.secrets), tuple(request.ports))
     request = replace(request, project=replace(request.project, model=request.model, access=access))
-    if is_container(request, is_remembered=remembers_container):
-        return _of_container(request, path if isinstance(path, str) else Path(path))
-    local = example_or_path(path)
-    if ":" in str(local) and not local.exists():
-        raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
-    hint = ContainerHint(request)
+    hint = Hint(request)
     try:
-        hint.found = find_local_files(local, request)
+        if is_container(request, is_remembered=remembers_container):
+            hint.set_container()
+            found, plan = _of_container(request, path if isinstance(path, str) else Path(path))
+        else:
+            found = find_local_files(_local(path), request)
+            plan = _of_files(request, found)
     except InvalidArgument as error:
         hint.add_to(error)
         raise
-    plan = _of_files(request, hint.found)
-    hint.messages.extend([*plan.notes, *plan.warnings])
-    return replace(plan, hint=hint.text())
+    hint.messages.extend(plan.notes)
+    warnings = list(map(hint.hear, [*hint.read(found), *plan.warnings]))
+    return replace(plan, warnings=warnings, hint=hint.text())
 
 
-def _of_container(request: DeployRequest, path: str | Path) -> DeployPlan:
+def _local(path: str | os.PathLike[str]) -> Path:
+    local = example_or_path(path)
+    if ":" in str(local) and not local.exists():
+        raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
+    return local
+
+
+def _of_container(request: DeployRequest, path: str | Path) -> tuple[FoundModel, DeployPlan]:
     # These would slow `import idunno`.
     from idunno.client.containers.images import linux_architecture
     from idunno.client.deploy.containers import container_plan
@@ -129,17 +136,20 @@ def _of_container(request: DeployRequest, path: str | Path) -> DeployPlan:
 
     container = container_plan(path, request, _expected_files(request))
     image = read_archive(container.archive) if container.archive else None
-    plan = _of_files(request, container_version(container, image))
+    found = container_version(container, image)
+    plan = _of_files(request, found)
     if (build := container.build) is not None:
         notes = [*filter(None, [remembered_note(request)]), *build.notes(), *plan.notes]
         context = build.context
-        return replace(plan, files=context.sizes(), left_out=context.left_out, notes=notes, dockerfile=build.text)
+        return found, replace(
+            plan, files=context.sizes(), left_out=context.left_out, notes=notes, dockerfile=build.text
+        )
     if image is None:
         note = f"a dry run does not read {container.reference}, whose command may ask for another number of processes"
     else:
         architecture = linux_architecture(f"{image.os}/{image.architecture}")
         note = f"the image {image.id[:12]} is for {architecture}, and has {size_text(image.size)}"
-    return replace(plan, notes=[note, *plan.notes])
+    return found, replace(plan, notes=[note, *plan.notes])
 
 
 def _expected_files(request: DeployRequest) -> list[Path]:

@@ -68,12 +68,10 @@ class Listener:
     progress: Callable[[ModelInfo], None] | None = None
     confirm_dropped: Callable[[], None] | None = None  # after the warning on dropped flags; it raises to refuse
     building: Callable[[str], None] | None = None  # gets the newest line of an engine, and "" at its end
-    overheard: Callable[[str], None] = lambda text: None  # also gets every notice
+    overheard: Callable[[str], str] = lambda text: text  # gets every notice first, and may complete it
 
     def inform(self, text: str) -> None:
-        self.overheard(text)
-        (self.told or log.info)(text)
+        (self.told or log.info)(self.overheard(text))
 
     def warn(self, text: str) -> None:
-        self.overheard(text)
-        (self.told or log.warning)(text)
+        (self.told or log.warning)(self.overheard(text))

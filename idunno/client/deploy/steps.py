@@ -8,8 +8,8 @@ from dataclasses import replace
 from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.deploy.announcing import announce_plan
 from idunno.client.deploy.checking import check_request
-from idunno.client.deploy.container_hint import ContainerHint, hinting
 from idunno.client.deploy.finding import find_source
+from idunno.client.deploy.hint import Hint, hinting, warn_of_needs
 from idunno.client.deploy.planning import plan_version
 from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
@@ -20,16 +20,17 @@ from idunno.scheduler.api.calls import ModelInfo
 
 async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
-    hint = ContainerHint(request)
+    hint = Hint(request, may_read=client._may_build)
     async with hinting(client, hint, request, listener):
-        return await _steps(client, request, replace(listener, overheard=hint.messages.append), hint)
+        return await _steps(client, request, replace(listener, overheard=hint.hear), hint)
 
 
-async def _steps(client: Base, request: DeployRequest, listener: Listener, hint: ContainerHint) -> ModelInfo:
+async def _steps(client: Base, request: DeployRequest, listener: Listener, hint: Hint) -> ModelInfo:
     checked = await check_request(client, request)
+    hint.set_config(checked.provisions.config)
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
         source = await find_source(client, request, checked.provisions, listener, copies)
-        hint.found = source.found
+        await warn_of_needs(hint, source.found, listener)
         plan = await plan_version(client, request, checked, source)
         announce_plan(plan, listener)
         deadline = client._deadline(DEPLOY_S)

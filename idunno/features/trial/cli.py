@@ -11,7 +11,7 @@ import click
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.cli.commands.predictions import given_input, output_lines
-from idunno.cli.common.container_offer import late_hint, offering_container
+from idunno.cli.common.command_offer import late_hint, offering_command
 from idunno.cli.common.options import LOCAL, Section, command
 from idunno.cli.common.project_options import ProjectFlags, project_options
 from idunno.cli.common.running import note, result, seconds_since, usage, work
@@ -37,7 +37,7 @@ POLL_S: Final = 0.05
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 @project_options
 @param_option
-@offering_container
+@offering_command
 def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **options: Unpack[ProjectFlags]) -> None:
     """Load the project or model in PATH on a temporary node, in the real sandbox, and send it one
     request, as `idunno predict` does. Its prints and tracebacks go to standard error.

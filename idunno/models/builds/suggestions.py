@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -14,12 +15,15 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.builds.build import Build, plan_build
 from idunno.models.builds.own_build import own_build
 from idunno.models.dockerfiles.base_image import has_newer_syntax
+from idunno.models.dockerfiles.libraries import MODULES
 from idunno.models.dockerfiles.serving import SeveralApps
+from idunno.models.dockerfiles.writing import write_dockerfile
 from idunno.models.packages.choosing import LISTS
 from idunno.models.projects import apps, own_servers
 from idunno.models.projects.commands import recipes_in, steps_of
 from idunno.models.projects.find import project_of
 from idunno.models.projects.folder import Folder
+from idunno.models.requirements.lines import name_of
 from idunno.models.runs import remedies
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.remedies import Lack
@@ -39,7 +43,9 @@ def suggest(options: ProjectOptions, lacks: Sequence[Lack]) -> Suggestion | None
         options = _for_container(options)
         build = plan_build(Path(options.path), options, lambda name, path: "")
         if build.written is None and not _starts_server(build):
-            return None
+            if not _only_lacks_command(build):
+                return None
+            options = replace(options, command=_usual_command(build, options))
         gains = [one.what for one in lacks if _is_supplied(one, build)]
     except SeveralApps as error:
         is_wanted = any(one.what == remedies.OWN_SERVER for one in lacks) and not options.web
@@ -89,12 +95,31 @@ def _starts_server(build: Build) -> bool:
     return has_app or any(Path(one.file).stem in line for one in own_servers.servers_in(folder))
 
 
+def _only_lacks_command(build: Build) -> bool:
+    """Its owner names the server in `docker run`, or in a Compose file outside the folder."""
+    recipe = build.project.service or build.recipe
+    return not (recipe.command or recipe.entrypoint) and any(origin in (".", "./") for origin, _ in build.recipe.copies)
+
+
+def _usual_command(build: Build, options: ProjectOptions) -> str:
+    """Raises InvalidArgument, OSError."""
+    serving = write_dockerfile(build.context.root, options, build.context.sizes()).serving
+    line, folder = serving.line, build.project.folder
+    installed = "".join([build.text, *(folder.text(name) for name in LISTS if name in folder.files)])
+    if line.startswith("gunicorn ") and "gunicorn" not in installed:
+        line = f"flask --app {line.split()[1]} run --port $PORT"
+    return f"cd {shlex.quote(serving.directory)} && {line}" if serving.directory else line
+
+
 def _is_supplied(lack: Lack, build: Build) -> bool:
     folder = build.project.folder
     if lack.what == remedies.NEWER_PYTHON:  # and not a typing error
         return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
     if lack.what == remedies.PYTHON:
         return _has_other_python(build.recipe)
+    if lack.what == remedies.IMPORTED:
+        module = re.split("[.']", lack.line.partition("No module named '")[2])[0]
+        return MODULES.get(module, name_of(module)) in map(name_of, build.text.split())
     declaring = [one for one in recipes_in(folder) if one.source == lack.source]
     if not declaring:
         return True

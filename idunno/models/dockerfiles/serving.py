@@ -61,6 +61,12 @@ class Serving:
     """Of all programs that the command runs, also through scripts."""
 
     @property
+    def line(self) -> str:
+        """The command, as one types it."""
+        line = self.command[-1] if self.command[:2] == ("sh", "-c") else shlex.join(self.command)
+        return line.removeprefix("exec ")
+
+    @property
     def places(self) -> list[str]:
         """The folders whose declarations concern the app, the nearest first."""
         return parents(self.modules[0] if self.modules else joined(self.directory, "_"))
@@ -75,9 +81,8 @@ def choose_serving(project: Project) -> Serving:
         serving = _as_declared(project, Recipe("--command", "platform", in_shell(options.command)))
     else:
         serving = _discovered(project)
-    line = serving.command[-1] if serving.command[:2] == ("sh", "-c") else shlex.join(serving.command)
     origin = f", as {serving.recipe.source} says" if serving.recipe.source else "; `--command` changes that"
-    project.notes.insert(0, f"it starts with `{redacted(line.removeprefix('exec '))}`{origin}")
+    project.notes.insert(0, f"it starts with `{redacted(serving.line)}`{origin}")
 
     started = Recipe(joined(serving.directory, "_"), "platform", serving.command)
     words = [word for step in steps_of(folder, started, options.variables) for word in step.words]

@@ -1,10 +1,11 @@
-# Which of a deploy's warnings and errors a container would end.
+# Which of a deploy's warnings and errors a container would end, and which options they ask for.
 #
 # Why: they are told apart by their text, because workers, also those of earlier releases, send only
 #      that. Tests produce each of them.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
@@ -14,6 +15,8 @@ NEWER_PYTHON: Final = "a newer Python"
 VARIABLES: Final = "its variables"
 COMMANDS: Final = "its own commands"
 PROGRAMS: Final = "child processes"
+WEBSOCKETS: Final = "WebSockets"
+IMPORTED: Final = "the packages that it imports"
 _SIGNS: Final = {
     OWN_SERVER: r"cannot be served as it is: (?!its web app \S+ is not valid)|(no|not a) model of a known kind"
     r"|has \d+ models|has no web app|is a BentoML project|starts its own server|has no run call that idunno knows",
@@ -27,20 +30,53 @@ _SIGNS: Final = {
     VARIABLES: r"the variable \S+ is not set: if the app needs it, add --env|: \w+=\S* is not applied$",
     COMMANDS: r"` is not run$|` is not applied($|, so it has one|: put it|, because idunno finds no start)"
     r"|it seems to start the app|idunno needs real threads|reloader does not run",
-    PROGRAMS: r"the sandbox refused (to start the program|the program|a child process)",
+    PROGRAMS: r"the sandbox refused (to start the program|the program|a child process)|sandbox starts no programs",
+    WEBSOCKETS: r"is not served: .*WebSocket",
+    IMPORTED: r"No module named '",
 }
+_VOLUME: Final = re.compile(r"--volume ('[^']*'|[\w@%+=./-]+)")
+_REFUSAL: Final = re.compile(r"\brefused\b.*--(fetch|network)")
 
 
 class Lack(NamedTuple):
     """What a project lacks in the sandbox."""
 
     what: str
-    source: str
-    """The line's beginning, which for a difference is its file."""
+    line: str
+
+    @property
+    def source(self) -> str:
+        """The line's beginning, which for a difference is its file."""
+        return self.line.partition(": ")[0]
+
+
+class Wanted(NamedTuple):
+    """The options that messages ask for."""
+
+    fetch: bool
+    volumes: set[str]
+    ports: set[int]
 
 
 def lacks_in(messages: Iterable[str]) -> list[Lack]:
-    lines = [line.removeprefix("warning: ") for message in messages for line in message.splitlines()]
-    return [
-        Lack(what, line.partition(": ")[0]) for what, sign in _SIGNS.items() for line in lines if re.search(sign, line)
-    ]
+    lines = _lines(messages)
+    return [Lack(what, line) for what, sign in _SIGNS.items() for line in lines if re.search(sign, line)]
+
+
+def refusals_in(messages: Iterable[str]) -> list[str]:
+    """Those of the network."""
+    return list(filter(_REFUSAL.search, _lines(messages)))
+
+
+def options_in(messages: Iterable[str]) -> Wanted:
+    lines = _lines(messages)
+    others = [line for line in refusals_in(lines) if "--fetch" not in line or "--network 443" not in line]
+    return Wanted(
+        fetch=any("`--fetch`" in line for line in lines),
+        volumes={shlex.split(word)[0] for line in lines for word in _VOLUME.findall(line)} - {"PATH", "DIR"},
+        ports={int(port) for line in others for port in re.findall(r"--network ([0-9]{1,5})\b", line)},
+    )
+
+
+def _lines(messages: Iterable[str]) -> list[str]:
+    return [line.removeprefix("warning: ") for message in messages for line in message.splitlines()]

@@ -14,10 +14,10 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.cli.commands import deploy as deploy_command
-from idunno.cli.common import container_offer
+from idunno.cli.common import command_offer
 from idunno.cli.common.running import run
-from idunno.client.deploy.container_hint import HINTS, ContainerHint
 from idunno.client.deploy.dry_run import dry_run
+from idunno.client.deploy.hint import HINTS, Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals.client import container_options
 from idunno.models.builds.build import plan_build
@@ -277,6 +277,11 @@ def suggested(files: Files, path: str = ".", **options: Any) -> list[str]:
         {"app.py": f"{FLASK}new syntax", ".python-version": "3.20"},
         {"app.py": GRADIO},
         {"app.py": STREAMLIT, "model.onnx": Path(__file__).read_bytes()},
+        {"app.py": f"{FASTAPI}@app.websocket('/a')\ndef a(): pass"},
+        {"app.py": GRADIO, "config.json": "", "pytorch_model.bin": ""},
+        {"app.py": f"import model\n{GRADIO}", "model.py": PREDICT},
+        {"ui.py": STREAMLIT, "utils.py": "import streamlit as st\ndef show(): st.write(1)"},
+        {"a.py": STREAMLIT, "b.py": STREAMLIT, "README.md": "Run `streamlit run b.py`."},
         {"service.py": BENTO},
         {"service.py": BENTO, "bentofile.yaml": "service: service:B"},
         {"server.py": "import litserve as ls\nls.LitServer(api).run()"},
@@ -295,7 +300,6 @@ def test_what_a_container_fixes_gets_its_command_once(files: Files) -> None:
         APP | {"Dockerfile": f"{IMAGE}VOLUME /data"},
         APP | {"Dockerfile": IMAGE, "Procfile": "web: gunicorn app:app\nworker: celery"},
         APP | {"Procfile": "web: gunicorn --timeout 300 app:app"},
-        {"app.py": f"{FASTAPI}@app.websocket('/a')\ndef a(): pass"},
         {"app.py": f"{FLASK}def typo(:"},
         {"model.py": PREDICT, "runtime.txt": "3.8", "ui.py": STREAMLIT},
         {"train.py": "print(1)", "Dockerfile": "FROM python:3.8\nCMD python train.py"},
@@ -345,7 +349,7 @@ def test_only_a_terminal_offers_the_command(
 ) -> None:
     def fail_in_the_sandbox(request: DeployRequest, path: str) -> None:
         if not request.project.container:
-            hint, error, hints = ContainerHint(request), ModelFailed(ONLY_WHEELS), HINTS.get()
+            hint, error, hints = Hint(request), ModelFailed(ONLY_WHEELS), HINTS.get()
             assert hints is not None
             hints.append(hint)
             hint.add_to(error)
@@ -353,7 +357,7 @@ def test_only_a_terminal_offers_the_command(
 
     write_files(Path(), APP)
     monkeypatch.setattr(deploy_command, "_show_plan", fail_in_the_sandbox)
-    monkeypatch.setattr(container_offer, "can_ask", lambda: is_terminal)
+    monkeypatch.setattr(command_offer, "can_ask", lambda: is_terminal)
     monkeypatch.setattr("click.confirm", lambda *_, **__: pytest.fail("it has asked") if reply is None else reply)
     assert run(["churn", ".", "--dry-run", "--workers", "2", *words], deploy_command.deploy) == status
     assert capsys.readouterr().err.count("idunno deploy churn . --workers 2 ") == 1

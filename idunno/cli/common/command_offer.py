@@ -1,4 +1,4 @@
-"""Offers to run the `--container` command that a deploy has suggested. Scripts are never asked."""
+"""Offers to run the command that a deploy has suggested. Scripts are never asked."""
 
 from __future__ import annotations
 
@@ -9,21 +9,24 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.cli.common.running import can_ask, report_failure
+from idunno.cli.common.running import can_ask, note, report_failure, work
 
 if TYPE_CHECKING:
-    from idunno.client.deploy.container_hint import ContainerHint
+    from idunno.client.deploy.hint import Hint
+    from idunno.models.builds.whole_command import WholeCommand
     from idunno.models.runs.options import ProjectOptions
 
 
-def offering_container(command: Callable[..., None]) -> Callable[..., None]:
+def offering_command(command: Callable[..., None]) -> Callable[..., None]:
     """Decorates a command that takes a path and the options of a project."""
 
     @wraps(command)
     def run(**arguments: Any) -> None:
-        from idunno.client.deploy.container_hint import HINTS
+        from idunno.client.deploy.hint import HINTS, IS_TRIAL
 
-        hints: list[ContainerHint] = []
+        IS_TRIAL.set("name" not in arguments)
+        click.get_current_context().call_on_close(lambda: IS_TRIAL.set(False))
+        hints: list[Hint] = []
         token, status = HINTS.set(hints), 0
         try:
             command(**arguments)
@@ -33,8 +36,10 @@ def offering_container(command: Callable[..., None]) -> Callable[..., None]:
             status = report_failure(error, [], "")
         finally:
             HINTS.reset(token)
-        if (options := _offered(hints, arguments)) is not None and _agrees():
-            command(**arguments | _arguments_of(options))
+        if (whole := _offered(hints, arguments)) is not None and _agrees():
+            if whole.volumes and not (IS_TRIAL.get() or arguments["dry_run"]):
+                work(lambda cluster: cluster.set_config(whole.options.model, volumes=whole.volumes, told=note))
+            command(**arguments | _arguments_of(whole.options))
         elif status:
             raise click.exceptions.Exit(status)
 
@@ -43,7 +48,7 @@ def offering_container(command: Callable[..., None]) -> Callable[..., None]:
 
 def late_hint(refusals: Collection[str]) -> str:
     """The hint for what the sandbox has refused after the deploy, if it has given none."""
-    from idunno.client.deploy.container_hint import HINTS
+    from idunno.client.deploy.hint import HINTS
 
     if not (refusals and (hints := HINTS.get())):
         return ""
@@ -51,19 +56,31 @@ def late_hint(refusals: Collection[str]) -> str:
     return hints[-1].text()
 
 
-def _offered(hints: list[ContainerHint], arguments: dict[str, Any]) -> ProjectOptions | None:
+def _offered(hints: list[Hint], arguments: dict[str, Any]) -> WholeCommand | None:
     choices = hints[-1].choices if hints else ()
     return choices[0] if len(choices) == 1 and can_ask() and not arguments.get("yes") else None
 
 
 def _agrees() -> bool:
     try:
-        return click.confirm("Run the command with --container now?", err=True)
+        return click.confirm("Run that now?", err=True)
     except click.Abort:  # the deploy is over, so its status stands
         return False
 
 
 def _arguments_of(options: ProjectOptions) -> dict[str, Any]:
     """Those in which a suggestion may differ from the user's command."""
-    names = ("path", "container", "web", "relax", "requirements", "groups", "extras", "env_file")
-    return {name: getattr(options, name) for name in names}
+    names = (
+        "path",
+        "container",
+        "web",
+        "relax",
+        "requirements",
+        "groups",
+        "extras",
+        "env_file",
+        "env",
+        "command",
+        "fetch",
+    )
+    return {name: getattr(options, name) for name in names} | {"network": options.access.ports}

@@ -1,0 +1,188 @@
+"""Ends a deploy with the whole command that gives its project all that it lacks."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+from collections import deque
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
+from idunno.client.connection.base import Base, log
+from idunno.client.deploy.container_choice import choose_container, path_of
+from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.models.builds.places import is_image
+from idunno.models.hosted.access import Access
+from idunno.models.hosted.config import ModelConfig
+from idunno.models.kinds import FoundModel
+
+if TYPE_CHECKING:  # these would slow other commands
+    from idunno.models.builds.attempts import Attempt
+    from idunno.models.builds.whole_command import WholeCommand
+
+MESSAGES_MAX: Final = 500
+HINTS: ContextVar[list[Hint] | None] = ContextVar("hints", default=None)
+"""A command that offers to run a suggestion collects the hints of its deploys here."""
+IS_TRIAL: ContextVar[bool] = ContextVar("is_trial", default=False)
+"""A temporary node has no use for a volume."""
+_COMMAND: Final = re.compile(r"(?m)^  idunno deploy .*")
+
+
+class Hint:
+    """The messages of one deploy, and the command that follows from them. Its methods read the
+    project. `may_read`: False in a node, which must not follow the paths in an upload."""
+
+    def __init__(self, request: DeployRequest, *, may_read: bool = True) -> None:
+        path, access = path_of(request), Access(tuple(request.secrets), tuple(request.ports))
+        is_local = isinstance(path, str | os.PathLike) and (os.path.exists(path) or is_image(str(path)))
+        self.is_on = may_read and is_local and not (request.api or request.choices)
+        self._options = replace(request.project, model=request.model, path=str(path) if is_local else "", access=access)
+        self._is_declared = path is not request.path
+        self._attempt: Attempt | None = None
+        self.messages = deque[str](maxlen=MESSAGES_MAX)
+        self.choices: Sequence[WholeCommand] = ()
+        """The commands that `text` has given."""
+
+    def set_config(self, config: ModelConfig) -> None:
+        self._options = replace(self._options, config=config)
+
+    def set_container(self) -> None:
+        """The deploy has one, perhaps without the flag."""
+        self._options = replace(self._options, container=True)
+
+    def read(self, found: FoundModel) -> list[str]:
+        """Returns the warnings on what its code needs."""
+        if not (found.warnings or any(file.name.endswith(".py") for file in found.files) or self._options.container):
+            self.is_on = False
+        if not self.is_on:
+            return []
+        from idunno.models.builds.attempts import plan_attempt
+
+        with _optional():
+            self._attempt = plan_attempt(self._options, found)
+        return _shown(self._attempt.needs) if self._attempt else []
+
+    def hear(self, message: str) -> str:
+        """Returns the message to show."""
+        self.messages.append(message)
+        return self._completed(message)
+
+    def _completed(self, message: str) -> str:
+        """The message, with all that is lacking in each command that it offers."""
+        if not self.is_on or not _COMMAND.search(message):
+            return message
+        from idunno.models.builds.whole_command import completed_line
+
+        def whole(line: re.Match[str]) -> str:
+            with _optional():
+                return _lines(completed_line(line[0], self._own()))
+            return line[0]
+
+        return _COMMAND.sub(whole, message)
+
+    def text(self) -> str:
+        """The hint, at most once; "" if no command would help."""
+        if not self.is_on or self.choices:
+            return ""
+        own = self._own()
+        commands = self._better_commands(own)
+        if not commands:
+            return ""
+        needs = dict.fromkeys(text for one in commands for text in _shown(one.needs) if text not in own.needs)
+        lines = [f"warning: {text}" for text in needs]
+        if self._is_declared:
+            how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
+            return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
+        self.choices = commands
+        return "\n".join([*lines, f"{self._gains(commands)}:", "", _lines(commands)])
+
+    def add_to(self, error: IdunnoError) -> None:
+        self.messages.extend([str(error), *getattr(error, "__notes__", ())])
+        message = "\n\n".join(filter(None, [self._completed(str(error)), self.text()]))
+        if message != str(error):
+            error.args = (message,)
+
+    def _own(self) -> Attempt:
+        from idunno.models.builds.attempts import Attempt
+
+        return replace(self._attempt or Attempt(self._options), messages=list(self.messages))
+
+    def _better_commands(self, own: Attempt) -> list[WholeCommand]:
+        """A command that another message has offered is complete, unless a container is better."""
+        from idunno.models.builds.whole_command import whole_commands
+
+        is_offered = any(map(_COMMAND.search, self.messages))
+        with _optional():
+            return [one for one in whole_commands(own) if one.gains or (self._additions(one) and not is_offered)]
+        return []
+
+    def _additions(self, command: WholeCommand) -> list[str]:
+        additions = ["`--fetch` stores its downloads"] if command.options.fetch != self._options.fetch else []
+        return [*additions, "a volume keeps its files"] if command.volumes and not IS_TRIAL.get() else additions
+
+    def _gains(self, commands: Sequence[WholeCommand]) -> str:
+        parts = list(dict.fromkeys(part for one in commands for part in self._additions(one)))
+        if commands[0].gains:
+            *others, last = commands[0].gains
+            parts.insert(0, f"in a container, it gets {', '.join(others)}{' and ' if others else ''}{last}")
+        sentence = "; ".join(parts)
+        return sentence[0].upper() + sentence[1:]
+
+    def _declared(self, command: WholeCommand) -> str:
+        values = {
+            "container": bool(command.gains),
+            "command": command.options.command != self._options.command and command.options.command,
+            "fetch": command.options.fetch != self._options.fetch,
+            "volumes": command.volumes and [*self._options.config.volumes, *command.volumes],
+        }
+        return ", ".join(f"`{key} = {json.dumps(value)}`" for key, value in values.items() if value)
+
+
+def _lines(commands: Sequence[WholeCommand]) -> str:
+    if IS_TRIAL.get():
+        commands = [replace(one, volumes=()) for one in commands]
+    return "\n".join(line for one in commands for line in one.lines())
+
+
+def _shown(needs: Sequence[str]) -> list[str]:
+    return [text for text in needs if not (IS_TRIAL.get() and "--volume" in text)]
+
+
+@contextmanager
+def _optional() -> Iterator[None]:
+    """The deploy's own outcome matters more than its hint."""
+    try:
+        yield
+    except (IdunnoError, OSError, RecursionError, ValueError) as error:
+        log.info("no command is suggested: %s", error)
+
+
+async def warn_of_needs(hint: Hint, found: FoundModel, listener: Listener) -> None:
+    """Before the upload and the installation, which may take minutes."""
+    if found.image is not None:
+        hint.set_container()
+    for text in await asyncio.to_thread(hint.read, found) if hint.is_on else ():
+        listener.warn(f"warning: {text}")
+
+
+@asynccontextmanager
+async def hinting(client: Base, hint: Hint, request: DeployRequest, listener: Listener) -> AsyncIterator[None]:
+    """Adds the hint to the deploy's error, or gives it as the last warning."""
+    if (hints := HINTS.get()) is not None:
+        hints.append(hint)
+    try:
+        yield
+    except (InvalidArgument, ModelFailed) as error:
+        with _optional():
+            if hint.is_on and await choose_container(client, request):
+                hint.set_container()
+            await asyncio.to_thread(hint.add_to, error)
+        raise
+    if hint.is_on and (text := await asyncio.to_thread(hint.text)):
+        listener.warn(f"{text}\n")

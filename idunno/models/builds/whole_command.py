@@ -1,0 +1,118 @@
+"""Unites all that a deploy lacks into one command, so that its user needs no third attempt."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from pathlib import Path
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.builds.attempts import Attempt, is_kept, plan_attempt
+from idunno.models.builds.suggestions import suggest
+from idunno.models.hosted.web import WEB
+from idunno.models.runs import remedies
+from idunno.models.runs.options import OTHER_WORDS, ProjectOptions
+from idunno.models.runs.remedies import Lack
+from idunno.models.starts.credentials import is_credential
+
+
+@dataclass(frozen=True, slots=True)
+class WholeCommand:
+    """A deploy, and the setting that comes before it."""
+
+    options: ProjectOptions
+    volumes: Sequence[str]
+    needs: Sequence[str]  # the reasons in the project's code
+    gains: Sequence[str] = ()  # of a container that it adds
+
+    def lines(self) -> list[str]:
+        if not self.volumes:
+            return [self.options.deploy_command()]
+        cluster = OTHER_WORDS.get()[:2] if OTHER_WORDS.get()[:1] == ("--cluster",) else ()
+        flags = [word for path in self.volumes for word in ("--volume", path)]
+        setting = shlex.join(["idunno", "config", self.options.model, *cluster, *flags])
+        return [f"  {setting}", self.options.deploy_command()]
+
+
+def whole_commands(attempt: Attempt) -> list[WholeCommand]:
+    """One for each app that it could mean. Raises InvalidArgument, OSError."""
+    return _in_a_container(attempt, _lacks(attempt)) or [_completed(attempt)]
+
+
+def completed_line(line: str, own: Attempt) -> list[WholeCommand]:
+    """For a command that another message of the deploy offers, as with `--web` or `--relax`. It
+    stays in the sandbox if it can work there. Raises InvalidArgument, OSError."""
+    options = _options_in(line, own.options)
+    if (options.path, options.web) == (own.options.path, own.options.web):
+        return [_completed(replace(own, options=options))]
+    other = plan_attempt(options)
+    lacks = [one for one in _lacks(other) if one.what in (remedies.PROGRAMS, remedies.WEBSOCKETS)]
+    return _in_a_container(other, lacks) or [_completed(other)]
+
+
+def _options_in(line: str, given: ProjectOptions) -> ProjectOptions:
+    _, _, _, path, *words = shlex.split(line)
+    values = dict(pairwise(words))
+    options = replace(
+        given,
+        path=path,
+        web=values.get("--web", ""),
+        env_file=Path(values["--env-file"]) if "--env-file" in values else None,
+        relax="--relax" in words,
+    )
+    if sorted(shlex.split(options.deploy_command())) != sorted(shlex.split(line)):
+        raise InvalidArgument("this command has other options: run it as it is")
+    return options
+
+
+def _lacks(attempt: Attempt) -> list[Lack]:
+    if attempt.options.container is not None:
+        return []
+    lacks = remedies.lacks_in([*attempt.messages, *attempt.needs])
+    if attempt.found is None or attempt.found.runtime == WEB:
+        return lacks
+    # A container runs a server, and no model.py or model file.
+    return lacks if any(one.what == remedies.OWN_SERVER for one in lacks) else []
+
+
+def _in_a_container(attempt: Attempt, lacks: Sequence[Lack]) -> list[WholeCommand]:
+    if not lacks or (suggestion := suggest(attempt.options, lacks)) is None:
+        return []
+    # A container has no more network than the sandbox, and its own build may download.
+    refusals = remedies.refusals_in(attempt.messages)
+    commands = []
+    for options in suggestion.choices:
+        planned = plan_attempt(options)
+        planned = replace(planned, messages=[*planned.messages, *refusals])
+        commands.append(replace(_completed(planned), gains=suggestion.gains))
+    return commands
+
+
+def _completed(attempt: Attempt) -> WholeCommand:
+    options, wanted = attempt.options, remedies.options_in([*attempt.messages, *attempt.needs])
+    ports = {*options.access.ports, *(port for port in wanted.ports if port not in options.config.network)}
+    options = replace(
+        options,
+        fetch=True if wanted.fetch and attempt.may_fetch else options.fetch,
+        access=msgspec.structs.replace(options.access, ports=tuple(sorted(ports))),
+        env={**_variables_of_service(attempt), **options.env},
+        env_file=options.env_file or (attempt.found.unused_env_file if attempt.found else None),
+    )
+    volumes: list[str] = []
+    for path in sorted(wanted.volumes):  # a folder comes before its files
+        if not is_kept(path, [*options.config.volumes, *volumes]):
+            volumes.append(path)
+    return WholeCommand(options, volumes, attempt.needs)
+
+
+def _variables_of_service(attempt: Attempt) -> dict[str, str]:
+    """Those of Compose that are not set, and that every user may read."""
+    if attempt.build is None or (service := attempt.build.project.service) is None:
+        return {}
+    unset = [name for name in service.env if any(f"variable {name} is not set" in one for one in attempt.messages)]
+    values = {name: service.env[name] for name in unset}
+    return {name: text for name, text in values.items() if text and "$" not in text and not is_credential(name, text)}
