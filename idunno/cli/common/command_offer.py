@@ -83,4 +83,7 @@ def _arguments_of(options: ProjectOptions) -> dict[str, Any]:
         "command",
         "fetch",
     )
-    return {name: getattr(options, name) for name in names} | {"network": options.access.ports}
+    return {name: getattr(options, name) for name in names} | {
+        "network": options.access.ports,
+        "secrets": options.access.secrets,
+    }

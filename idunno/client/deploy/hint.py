@@ -21,6 +21,7 @@ from idunno.models.builds.places import is_image
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds import FoundModel
+from idunno.models.runs import remedies
 
 if TYPE_CHECKING:  # these would slow other commands
     from idunno.models.builds.attempts import Attempt
@@ -80,9 +81,10 @@ class Hint:
         from idunno.models.builds.whole_command import completed_line
 
         def whole(line: re.Match[str]) -> str:
+            text = line[0]
             with _optional():
-                return _lines(completed_line(line[0], self._own()))
-            return line[0]
+                text = _lines(completed_line(text, self._own()))
+            return text
 
         return _COMMAND.sub(whole, message)
 
@@ -118,9 +120,10 @@ class Hint:
         from idunno.models.builds.whole_command import whole_commands
 
         is_offered = any(map(_COMMAND.search, self.messages))
+        commands = []
         with _optional():
-            return [one for one in whole_commands(own) if one.gains or (self._additions(one) and not is_offered)]
-        return []
+            commands = whole_commands(own)
+        return [one for one in commands if one.gains or (self._additions(one) and not is_offered)]
 
     def _additions(self, command: WholeCommand) -> list[str]:
         additions = ["`--fetch` stores its downloads"] if command.options.fetch != self._options.fetch else []
@@ -151,7 +154,7 @@ def _lines(commands: Sequence[WholeCommand]) -> str:
 
 
 def _shown(needs: Sequence[str]) -> list[str]:
-    return [text for text in needs if not (IS_TRIAL.get() and "--volume" in text)]
+    return [text for text in needs if not (IS_TRIAL.get() and remedies.options_in([text]).volumes)]
 
 
 @contextmanager

@@ -7,7 +7,6 @@ import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from idunno.base.text import some_of
 from idunno.models.builds.build import Build
@@ -22,12 +21,11 @@ from idunno.models.needs.code import Code
 from idunno.models.needs.downloads import Download, downloads_in, downloads_of
 from idunno.models.needs.kept_files import kept_paths
 from idunno.models.needs.programs import programs_of
+from idunno.models.needs.services import HTTPS, api_keys, services_of
 from idunno.models.projects.commands import file_of
 from idunno.models.projects.find import find_project
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.supplied import unsupplied
-
-HTTPS: Final = 443
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +41,7 @@ class Attempt:
     @property
     def may_fetch(self) -> bool:
         """Whether it has no fetched files, and its deployer has not decided on them."""
-        has_files = self.found is not None and self.found.fetched is not None
+        has_files = getattr(self.found, "fetched", None) is not None
         return self.options.fetch is None and not (self.options.warm or has_files)
 
 
@@ -70,6 +68,7 @@ def _needs(attempt: Attempt, found: FoundModel) -> Iterator[str]:
         return
     if attempt.may_fetch:
         yield from _of_downloads(attempt, downloads_of(code))
+    yield from _of_services(attempt.options, found, code)
     for path, file in kept_paths(code, directory):
         if not is_kept(path, attempt.options.config.volumes):
             yield f"{file}: what it writes to {path} ends with its process: set `--volume {shlex.quote(normal_path(path))}`"
@@ -95,6 +94,18 @@ def _of_downloads(attempt: Attempt, downloads: list[Download]) -> Iterator[str]:
     fate = "which may change at any restart" if has_network else "but a worker has no internet"
     how = "`--fetch`" if all(one.code for one in downloads) else "`--fetch`, and `--warm` if only a request starts that"
     yield f"{first.file}:{first.line}: it downloads {names}, {fate}: add {how}"
+
+
+def _of_services(options: ProjectOptions, found: FoundModel, code: Code) -> Iterator[str]:
+    services, ports = services_of(code), {*options.access.ports, *options.config.network}
+    for name, port, file in services:
+        is_open = port in ports if port else bool(ports)
+        if not is_open:
+            yield f"{file}: it may call {name}, which is refused without `--network {port or 'PORT'}`"
+    if services and not (options.env_file or found.unused_env_file):
+        given = {*options.variables, *options.access.secret_names, *options.config.secrets}
+        for key in (one for one in api_keys(code) if one not in given):
+            yield f"it reads the key {key}, which is not set: add `--secret {key}`"
 
 
 def _named_by_build(build: Build) -> set[str]:

@@ -95,10 +95,11 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Lack]) -> list[WholeComman
 def _completed(attempt: Attempt) -> WholeCommand:
     options, wanted = attempt.options, remedies.options_in([*attempt.messages, *attempt.needs])
     ports = {*options.access.ports, *(port for port in wanted.ports if port not in options.config.network)}
+    secrets = tuple(dict.fromkeys([*options.access.secrets, *sorted(wanted.secrets)]))
     options = replace(
         options,
         fetch=True if wanted.fetch and attempt.may_fetch else options.fetch,
-        access=msgspec.structs.replace(options.access, ports=tuple(sorted(ports))),
+        access=msgspec.structs.replace(options.access, ports=tuple(sorted(ports)), secrets=secrets),
         env={**_variables_of_service(attempt), **options.env},
         env_file=options.env_file or (attempt.found.unused_env_file if attempt.found else None),
     )

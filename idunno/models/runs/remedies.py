@@ -56,6 +56,7 @@ class Wanted(NamedTuple):
     fetch: bool
     volumes: set[str]
     ports: set[int]
+    secrets: set[str]
 
 
 def lacks_in(messages: Iterable[str]) -> list[Lack]:
@@ -74,6 +75,7 @@ def options_in(messages: Iterable[str]) -> Wanted:
     return Wanted(
         fetch=any("`--fetch`" in line for line in lines),
         volumes={shlex.split(word)[0] for line in lines for word in _VOLUME.findall(line)} - {"PATH", "DIR"},
+        secrets={name for line in lines for name in re.findall(r"not set: add `--secret (\w+)`", line)},
         ports={int(port) for line in others for port in re.findall(r"--network ([0-9]{1,5})\b", line)},
     )
 

@@ -1,0 +1,150 @@
+"""What a project's code shows that it needs, and the one command that supplies it all."""
+
+from pathlib import Path
+
+import pytest
+
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.client.deploy.dry_run import dry_run
+from idunno.client.deploy.finding import find_local_files
+from idunno.client.deploy.hint import Hint
+from idunno.client.deploy.request import DeployRequest
+from idunno.models.hosted.config import ModelConfig
+from idunno.models.needs.code import Code
+from idunno.models.needs.downloads import downloads_of
+from idunno.models.needs.kept_files import kept_paths
+from idunno.models.projects.folder import Folder
+from idunno.models.runs.options import ProjectOptions
+from tests.containers.engine import write_files
+from tests.unit.models.projects.finding import PREDICT, _in_a_project  # noqa: F401
+from tests.unit.models.projects.test_dockerfiles import APP, FASTAPI, FLASK, GRADIO, IMAGE, OWN, write
+
+LOADS = "from transformers import pipeline\ndef load(*_): return pipeline('ner', model='org/ner')\n"
+STORES = "import chromadb\ndb = chromadb.PersistentClient(path='./index')\ndef put(x): db.get_collection('a').add(x)\n"
+READS = "import pytesseract\ndef read(x): return pytesseract.image_to_string(x, lang='eng+chi_sim')\n"
+INSERTS = "import sqlite3, os\ndef put(): sqlite3.connect({}).execute('INSERT INTO t VALUES (1)')"
+DEPLOY = "idunno deploy rag ."
+
+
+def code_of(source, others=()):
+    return Code.in_folder(Folder(write_files(Path(), {"app.py": source, **dict.fromkeys(others, "")})))
+
+
+@pytest.mark.parametrize(
+    ("imports", "source", "repeated"),
+    [
+        ("import whisper", "whisper.load_model(os.getenv('M', 'tiny'), device=d)", ["whisper.load_model('tiny')"]),
+        ("import nltk", "for n in ['a', 'b']: nltk.download(n)", ["nltk.download('a')", "nltk.download('b')"]),
+        ("from transformers import pipeline as p", "p('ner', token='secret')", ["p('ner')"]),
+        ("from x import A", "def f(n): A.from_pretrained(n)\nf('o/m')", ["A.from_pretrained('o/m')"]),
+        ("from torchvision import models as m", "w = m.W.DEFAULT\nm.vgg(weights=w)", ["m.vgg(weights=m.W.DEFAULT)"]),
+        ("import easyocr", "if __name__ == '__main__': easyocr.Reader(['en'])", ["easyocr.Reader(['en'])"]),
+        ("from x import A", "A.from_pretrained('o/m', revision=input())", [""]),
+        ("from x import A", "A.from_pretrained(input())", [""]),
+        ("import requests", "requests.get('https://example.com/m.onnx?key=secret')", [""]),
+        ("import requests", "requests.get('https://example.com/rates')", []),
+        ("from torchvision import models", "models.vgg(pretrained=False)", []),
+        ("from x import A", "A.from_pretrained('saved'); A.from_pretrained('./absent')", []),
+        ("from x import A", "A.from_pretrained('o/m', local_files_only=True)", []),
+        ("from sklearn import pipeline", "pipeline('ner')", []),
+    ],
+)
+def test_downloads_are_found_and_can_be_repeated(imports, source, repeated):
+    downloads = downloads_of(code_of(f"{imports}\n{source}", ["saved/config.json"]))
+    assert [one.code for one in downloads] == [line and f"{imports}\n{line}" for line in repeated]
+    assert "secret" not in str(downloads)
+
+
+@pytest.mark.parametrize(
+    ("source", "paths"),
+    [
+        (STORES, ["index/"]),
+        (STORES.replace(".add(", ".query("), []),
+        (INSERTS.format("'app.db'"), ["app.db"]),
+        (INSERTS.format("os.path.join(os.path.dirname(__file__), 'data', 'a.db')"), ["data/"]),
+        (INSERTS.format("'models/a.db'"), ["models/a.db"]),
+        (INSERTS.format("':memory:'"), []),
+        (INSERTS.format("'/tmp/a.db'"), []),
+        (INSERTS.format("'a.db'").replace("INSERT INTO", "SELECT"), []),
+        ("import flask_sqlalchemy\nURL = 'sqlite:///a.db'\ndef put(x): db.session.add(x)", ["instance/"]),
+        ("import os\ndef put(f): f.save(f'docs/{f.name}')\ndef ls(): os.listdir('docs')", ["docs/"]),
+        ("def put(f):\n f.save(f'uploads/{f.name}')\n open(f'uploads/{f.name}')", []),
+        ("def put():\n open('notes.json')\n open('notes.json', 'w')", ["notes.json"]),
+        ("def train():\n open('model.pkl', 'rb')\n open('model.pkl', 'wb')", []),
+    ],
+)
+def test_only_what_requests_write_and_read_again_needs_a_volume(source, paths):
+    assert [one.path for one in kept_paths(code_of(source, ["models/m.pkl"]), "")] == paths
+
+
+def commands_in(text):
+    return [line.strip() for line in text.splitlines() if line.startswith("  idunno ")]
+
+
+def printed(files, **options):
+    write_files(Path(), files)
+    try:
+        plan = dry_run(DeployRequest("rag", ".", project=ProjectOptions(**options)), ".")
+    except InvalidArgument as error:
+        return commands_in(str(error))
+    return commands_in("\n".join([*plan.warnings, plan.hint]))
+
+
+@pytest.mark.parametrize("server", [FLASK, GRADIO])
+def test_one_message_has_all_and_its_command_lacks_nothing(server):
+    files = APP | {"app.py": server + LOADS + STORES + READS, ".env": "A=1"}
+    assert printed(files) == ["idunno config rag --volume index", f"{DEPLOY} --env-file .env --container --fetch"]
+    assert printed({}, container=True, fetch=True, env_file=Path(".env"), config=ModelConfig(volumes=("index",))) == []
+
+
+@pytest.mark.parametrize(
+    ("files", "flags"),
+    [
+        ({"app.py": FLASK + LOADS}, ["--fetch"]),
+        (
+            {"app.py": f"{FLASK}{LOADS}import os, groq\ngroq.Groq(api_key=os.getenv('GROQ_API_KEY'))"},
+            ["--fetch --secret GROQ_API_KEY --network 443"],
+        ),
+        ({"app.py": f"{FLASK}{LOADS}import requests\ndef get(url): requests.get(url)"}, ["--fetch"]),
+        ({"model.py": LOADS + PREDICT}, ["--fetch"]),
+        ({"app.py": FLASK, "train.py": LOADS + READS}, []),
+        ({"a.py": FLASK + LOADS, "b.py": FLASK + READS}, ["--web a:app --fetch", "--web b:app --container"]),
+        ({"app.py": f"import model\n{FLASK}", "model.py": LOADS + PREDICT}, ["--web app:app --fetch"]),
+        ({"app.py": FLASK + LOADS, "get.py": LOADS, "Dockerfile": f"{IMAGE}RUN python get.py"}, ["--container"]),
+        (
+            {"app.py": FASTAPI + READS, "Dockerfile": f"FROM python:{OWN}\nCOPY . ."},
+            ["--container --command 'uvicorn app:app --port $PORT'"],
+        ),
+        (
+            {
+                "app.py": FLASK + READS,
+                "Dockerfile": IMAGE,
+                "compose.yaml": "services: {a: {build: ., environment: [MODE=fast, API_KEY=abc]}}",
+            },
+            ["--env MODE=fast --container"],
+        ),
+    ],
+)
+def test_each_printed_command_is_whole(files, flags):
+    assert printed(files | {"requirements.txt": "flask"}) == [f"{DEPLOY} {one}" for one in flags]
+
+
+def test_the_deployer_can_decline():
+    assert printed(APP | {"app.py": FLASK + LOADS + READS}, container=False, fetch=False) == []
+
+
+def test_what_the_worker_has_refused_joins_the_command():
+    request = DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK + LOADS})))
+    hint, error = Hint(request), ModelFailed(f"no release fits\n\n  {DEPLOY} --relax")
+    hint.read(find_local_files(".", request))
+    hint.hear("warning: the sandbox refused a connection to db: deploy with `--network 5432`")
+    hint.add_to(error)
+    assert commands_in(str(error)) == [f"{DEPLOY} --relax --fetch --network 5432"]
+
+
+def test_an_image_gets_what_the_code_and_the_readme_name():
+    speech = LOADS.replace("'ner'", "'automatic-speech-recognition'")
+    readme = "pip install gradio jiwer==3.0\npip install -r gone.txt\npip install the rest"
+    words = set(write({"app.py": GRADIO + speech + READS, "README.md": readme}).text.replace(";", " ").split())
+    assert {"ffmpeg", "tesseract-ocr-chi-sim", "jiwer==3.0", "torch"} <= words
+    assert not {"gone.txt", "rest"} & words
