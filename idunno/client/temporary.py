@@ -16,12 +16,11 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument, Unavailable
-from idunno.client.connection.locate import home
+from idunno.client.connection.package_cache import locked_cache
 from idunno.client.sync import Cluster, connect
 from idunno.sdfs.core.environment_names import PACKAGE_CACHE
 
 NODES_MAX: Final = 16
-TRIALS_MAX: Final = 16
 START_S: Final = 120.0
 STOP_S: Final = 300.0
 """The processes end at once, but deleting installed packages may take a minute on a slow disk."""
@@ -73,22 +72,9 @@ def local_cluster(nodes: int = 1, *, timeout_s: float | None = None) -> Temporar
 def trial_node() -> Iterator[Path]:
     """The directory of a temporary node whose packages stay installed for the next one."""
     with ExitStack() as cleanup:
-        cache = str(_locked_cache(cleanup))
+        cache = str(locked_cache(cleanup))
         # The node moves packages from its directory into the cache, so both must be on one disk.
         yield _start(1, cleanup, {PACKAGE_CACHE: cache, "TMPDIR": cache})
-
-
-def _locked_cache(cleanup: ExitStack) -> Path:
-    """A node removes the packages that it does not know, so no two may share a cache."""
-    import fcntl
-
-    for number in range(TRIALS_MAX):
-        cache = home(os.environ).resolve() / "try" / str(number)
-        cache.mkdir(0o700, parents=True, exist_ok=True)
-        with suppress(BlockingIOError):  # it is in use
-            fcntl.flock(cleanup.enter_context((cache / "lock").open("w")), fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return cache
-    raise Unavailable(f"`idunno try` is running {TRIALS_MAX} times already: wait until one has ended")
 
 
 def _stop(keeper: subprocess.Popen[bytes]) -> None:

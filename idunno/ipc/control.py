@@ -62,6 +62,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     variables: dict[str, str] = {}
     health: str = ""  # the path that a web app must pass, now and periodically
     hosts: tuple[str, ...] = ()  # for idunno's own requests to a web app that rejects localhost
+    offline: dict[str, str] = {}  # the default variables of a version with fetched files
 
     @property
     def secret_values(self) -> list[str]:

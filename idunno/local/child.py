@@ -14,9 +14,11 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.features.secrets.runner import set_variables
+from idunno.local import fetched
 from idunno.local.in_process import InProcess
 from idunno.local.messages import Failed, Load, Loaded, Run, Working, receive, send
 from idunno.models.kinds import WITHOUT_CODE
+from idunno.runner.downloads.offline import use_fetched_files
 
 REPORT_S: Final = 0.1
 """The least time between two reports of a checkpoint."""
@@ -46,6 +48,14 @@ def _end_with_parent(lifeline: int) -> None:
     threading.Thread(target=wait, daemon=True).start()
 
 
+def _prepare(folder: Path) -> None:
+    if fetched.has_fetched(folder):
+        fetched.enter_home(folder)
+    set_variables(folder, {}, {}, {})
+    if fetched.has_fetched(folder):
+        use_fetched_files(folder / fetched.HOME, folder)
+
+
 class _Server:
     def __init__(self, connection: socket.socket) -> None:
         self._connection, self._reported_s = connection, 0.0
@@ -57,7 +67,7 @@ class _Server:
             try:
                 if isinstance(message, Load):
                     if message.kind not in WITHOUT_CODE:  # those need no trust, and a variable can load code
-                        set_variables(Path(message.folder), {}, {}, {})
+                        _prepare(Path(message.folder))
                     model = InProcess(message, self._report)
                     send(self._connection, Loaded(model.signature, model.execution))
                 else:

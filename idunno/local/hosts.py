@@ -16,10 +16,11 @@ from typing import Final
 from idunno.base.errors import InvalidArgument, ModelFailed, TooLarge
 from idunno.client.engines.trust import PinnedModel
 from idunno.local import cache, packages
+from idunno.local.fetched import has_fetched, unpack_fetched
 from idunno.local.folders import ModelFolder
 from idunno.local.messages import Run
 from idunno.local.placement import Placed, place
-from idunno.models.kinds import FoundModel, upstream
+from idunno.models.kinds import WITHOUT_CODE, FoundModel, upstream
 from idunno.models.results import Block
 from idunno.models.signature import COMPILED, Signature
 
@@ -111,6 +112,8 @@ def of_pinned(key: bytes, name: str, model: PinnedModel, signature: Signature, f
                 cache.copy(file, folder.add(file.path), fetch)
         finally:
             cache.trim()
+        if model.kind not in WITHOUT_CODE and has_fetched(folder.path):  # the others are loaded without trust
+            unpack_fetched(folder.path)
 
     return _keep(_once(key, name, model.kind, signature, fill))
 

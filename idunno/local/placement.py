@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from idunno.features.secrets.runner import variables_of
+from idunno.local.fetched import has_fetched
 from idunno.local.forks import may_have_lost_threads
 from idunno.local.in_child import InChild
 from idunno.local.in_process import InProcess
@@ -25,7 +26,7 @@ Placed: TypeAlias = InProcess | InChild
 
 def place(kind: str, folder: Path, signature: Signature | None) -> Placed:
     """Raises InvalidArgument, ModelFailed, DeadlineExceeded."""
-    if may_have_lost_threads() or not _fits_in_process(kind, folder):
+    if may_have_lost_threads() or has_fetched(folder) or not _fits_in_process(kind, folder):
         return InChild(kind, folder, _threads(), signature)
     if kind == "onnx" and "onnxruntime" not in sys.modules and NO_TELEMETRY not in os.environ:
         os.environ[NO_TELEMETRY] = "1"  # it is read at the import

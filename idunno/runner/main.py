@@ -323,16 +323,26 @@ def _container_variables(request: Load) -> dict[str, str] | None:
     folder = Path(request.folder)
     if request.runtime != WEB or RunFiles.in_folder(folder).launch.container is None:
         return None
-    return take_variables(folder, request.secrets, request.variables, request.name_secrets)
+    return request.offline | take_variables(folder, request.secrets, request.variables, request.name_secrets)
 
 
 def _prepare(request: Prepare | Load) -> None:
     if kind(request.runtime).runs_code:
         os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(request.threads)))
         if isinstance(request, Load):
+            os.environ.update(request.offline)
             set_variables(Path(request.folder), request.secrets, request.variables, request.name_secrets)
+            if request.offline:
+                _go_offline(Path(request.folder))
             watch_refusals(request.folder, request.secret_values)
     import_libraries(kind(request.runtime))
+
+
+def _go_offline(folder: Path) -> None:
+    from idunno.runner.downloads.offline import copy_on_write, use_fetched_files  # few models need them
+
+    use_fetched_files(Path.home(), folder)
+    copy_on_write(Path.home())
 
 
 def summary(signature: Signature) -> str:

@@ -19,7 +19,7 @@ from idunno.client.files.files import read_file
 from idunno.features.config.client import config_of
 from idunno.models.kinds import WITHOUT_CODE, upstream
 from idunno.models.kinds.folders import ENTRY
-from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.sdfs.core.block_id import block_id
 
 PREDICTING: Final = ("", "predict", "predict_proba", "predict_log_proba", "apply")
@@ -55,6 +55,8 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
         PinnedFile(check_file_name(file.path), file.name, file.version, tuple(blocks))
         for file, blocks in zip(stored.files, stored.blocks, strict=True)
     ]
+    if not stored.needs.container:
+        files += _fetched_files(plan.model, stored)
     pinned = PinnedModel(stored.runtime or plan.signature.kind, tuple(files))
     if pinned.kind == upstream.KIND:
         raise InvalidArgument(f"{plan.model} stands for servers that only the cluster may call: omit local=True")
@@ -82,6 +84,16 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
             f"runs outside the sandbox, with all rights of your executors: to allow that, pass {how}"
         )
     return pinned
+
+
+def _fetched_files(model: str, stored: StoredModel) -> list[PinnedFile]:
+    """They are the only private files of a version without a container."""
+    if any(file.path not in stored.fetched_blocks for file in stored.private_files):
+        raise PermissionDenied(f"only the owners of {model} may read its fetched files: omit local=True")
+    return [
+        PinnedFile(check_file_name(file.path), file.name, file.version, tuple(stored.fetched_blocks[file.path]))
+        for file in stored.private_files
+    ]
 
 
 def why_code(model: PinnedModel, entry: bytes) -> str:

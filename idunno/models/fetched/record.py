@@ -18,10 +18,8 @@ FETCHED_BYTES_MAX: Final = 30 * 10**9
 FETCHED_FILES_MAX: Final = 100_000
 """With folders and links. All of NLTK's data has about half as many."""
 ARCHIVES_MAX: Final = 8
-# The first folder of each path that is fetched in the sandbox. A container's paths begin at its root.
-HOME: Final = "home"
-PROJECT: Final = "project"
-TEMPORARY: Final = "tmp"
+PROJECT: Final = "idunno-model"
+"""The project's folder in the sandbox, where paths begin at the home: `control.WORKING_FOLDER`."""
 
 _Digest = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 

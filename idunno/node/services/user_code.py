@@ -29,8 +29,10 @@ from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
 
 if TYPE_CHECKING:
+    from idunno.worker.environments.fetched_store import FetchedStore
     from idunno.worker.images.images import Images
 
+FETCHED: Final = "fetched"
 IMAGE_RECORDS: Final = "image-records"
 MEMORY_PERCENT: Final = 80
 """One process's share of the node's memory: a model that is tried alone must leave some."""
@@ -71,6 +73,7 @@ class UserCode:
         self._trainers: list[Trainer] = []
         self._tasks = Tasks()
         self._images: Images | None = None
+        self._fetched: FetchedStore | None = None
         self.containers: ContainerCheck | None = None
         if sandboxes is not None:
             self.containers = ContainerCheck(
@@ -85,6 +88,7 @@ class UserCode:
                 bytes_max=bytes_max,
                 model_network=config.model_network,
                 images=partial(self._started_images, sandboxes),
+                fetched=partial(self._started_fetched, sandboxes),
                 admit_container=self.containers.admit,
             )
             records = Records(node.files, machine)
@@ -107,6 +111,8 @@ class UserCode:
             self._tasks.begin(self.of_models.sweep_for_ever(), "sweep of environments")
         if self._sandboxes is not None and Path(self._sandboxes.directory, IMAGE_RECORDS).exists():
             self._started_images(self._sandboxes)  # it removes what is no longer needed
+        if self._sandboxes is not None and Path(self._sandboxes.directory, FETCHED).exists():
+            self._started_fetched(self._sandboxes)  # likewise
         for trainer in self._trainers:
             trainer.start()
 
@@ -128,6 +134,14 @@ class UserCode:
             self._node.applier.subscribe(lambda index, effect: images.models_changed(), ModelChanged)
             self._tasks.begin(images.sweep_for_ever(), "sweep of images")
         return self._images
+
+    def _started_fetched(self, sandboxes: Sandboxes) -> FetchedStore:
+        from idunno.worker.environments.fetched_store import FetchedStore
+
+        if self._fetched is None:
+            self._fetched = FetchedStore(Path(sandboxes.directory, FETCHED), self._node.files, self._node.cluster)
+            self._tasks.begin(self._fetched.sweep_for_ever(), "sweep of fetched files")
+        return self._fetched
 
     def _output(self, training: str) -> OutputBuffer | None:
         return next(filter(None, (trainer.output(training) for trainer in self._trainers)), None)

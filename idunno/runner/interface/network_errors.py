@@ -11,6 +11,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from idunno.models.hosted.access import PORTS_VARIABLE
+from idunno.models.hosted.downloads import FETCHED_VARIABLE, ONLINE, download_remedy
+from idunno.runner.interface.download_calls import is_download
+from idunno.sandbox.child import restrictions
 
 ERRORS_MAX: Final = 32
 """A chain of exceptions may be a cycle."""
@@ -21,14 +24,29 @@ _PORT: Final = re.compile(r"\bport[ =](\d{1,5})\b")
 
 def network_hint(error: BaseException) -> str:
     """The option that would allow the connection; "" for any other error."""
+    if restrictions.applied is not None and restrictions.applied.has_whole_network:
+        return ""
     granted = [port for port in os.environ.get(PORTS_VARIABLE, "").split(",") if port]
     errors = _chain(error)
+    has_fetched = FETCHED_VARIABLE in os.environ
+    if has_fetched and (hint := _offline_hint(errors)):
+        return hint
     if not any(_is_denied(one) or (not granted and _is_unreachable(one)) for one in errors):
         return ""
     port = next((port for one in reversed(errors) for port in _ports(one)), "PORT")
     if port in granted:
         return ""
+    if is_download(frame for one in errors for frame, _ in traceback.walk_tb(one.__traceback__)):
+        return download_remedy(has_fetched=has_fetched)
     return f"to let it connect over TCP, deploy it with `--network {','.join([*granted, port])}`"
+
+
+def _offline_hint(errors: list[BaseException]) -> str:
+    """Hugging Face's client then fails without a connection."""
+    names = {base.__name__ for one in errors for base in type(one).__mro__}
+    if "LocalEntryNotFoundError" in names:
+        return download_remedy(has_fetched=True)
+    return ONLINE if "OfflineModeIsEnabled" in names else ""
 
 
 def _chain(error: BaseException) -> list[BaseException]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
+import re
 import socket
 from contextlib import closing, suppress
 from pathlib import Path
@@ -48,6 +49,16 @@ def name_server_at(address: bytes) -> str:
 
 def is_query(message: bytes) -> bool:
     return HEADER_BYTES <= len(message) <= QUERY_BYTES_MAX and not message[2] & _RESPONSE_OR_OPCODE
+
+
+def name_in(query: bytes) -> str:
+    """The name that it asks for; "" if that is no usual host name."""
+    labels, rest = [], query[HEADER_BYTES:]
+    while rest and (length := rest[0]):
+        labels.append(rest[1 : 1 + length])
+        rest = rest[1 + length :]
+    name = b".".join(labels).lower()
+    return name.decode() if re.fullmatch(rb"[\w.-]+", name) else ""
 
 
 def as_datagram(response: bytes, query: bytes) -> bytes:

@@ -95,6 +95,7 @@ class Relay:
                 _begin(self._look_up(query, names, client), self._look_ups)
 
     async def _look_up(self, query: bytes, names: socket.socket, client: tuple[str, int]) -> None:
+        os.write(1, f"{name_relay.name_in(query)}\n".encode())  # for the supervisor's Refusals
         for server in self._name_servers:
             with suppress(OSError):  # it is silent: ask the next
                 if response := await asyncio.wait_for(name_relay.ask(query, server, DNS_PORT), SERVER_S):

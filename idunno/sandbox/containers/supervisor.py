@@ -56,6 +56,7 @@ class Supervisor:
             pass
 
     def _run(self, start: Start) -> None:
+        self._refusals = Refusals(self._plan.own, self._plan.ports, start.variables)
         try:
             relayed = self._open_network(start.own_ports)
             output = self._start(start)
@@ -71,15 +72,14 @@ class Supervisor:
 
     def _open_network(self, own_ports: Sequence[int]) -> list[int]:
         """Returns the ports at which the container's localhost leads to the machine's."""
-        network, ports = self._network, self._plan.ports
-        refusals = Refusals(self._plan.own, ports)
+        network, ports, refusals = self._network, self._plan.ports, self._refusals
         _begin(refusals.watch_connections, network.outgoing_packets())
         if not ports:
             _begin(refusals.refuse_look_ups, network.name_server())
             return []
         relayed = [port for port in ports if port not in (*own_ports, DNS_PORT)]
         listeners = network.listeners(network.outside, ports) + network.listeners(network.inside, relayed)
-        _begin(_run_relay, [network.name_server(), *listeners])
+        _begin(_run_relay, [network.name_server(), *listeners], refusals)
         return relayed
 
     def _start(self, start: Start) -> threading.Thread:
@@ -107,6 +107,7 @@ class Supervisor:
             self._last_output = (self._last_output + data)[-KEPT_BYTES:]
             sys.stderr.buffer.write(_NOISE.sub(b"", data))
             sys.stderr.buffer.flush()
+            self._refusals.on_output(data)
 
     def _stop(self, timeout_s: float) -> None:
         if self._image.has_stop_signal:
@@ -115,11 +116,13 @@ class Supervisor:
             stopping.terminate(creation.first_process(self._enclosure))
 
 
-def _run_relay(sockets: list[socket.socket]) -> None:
+def _run_relay(sockets: list[socket.socket], refusals: Refusals) -> None:
     descriptors = [one.fileno() for one in sockets]
     command = helper_command("relay", str(os.getpid()), *map(str, descriptors))
-    status = subprocess.call(command, stdin=subprocess.DEVNULL, pass_fds=descriptors)
-    raise OSError(f"the relay for its ports has ended with status {status}")
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, pass_fds=descriptors) as relay:
+        for name in relay.stdout or ():
+            refusals.on_look_up(name.decode().strip())
+    raise OSError(f"the relay for its ports has ended with status {relay.returncode}")
 
 
 def _begin(work: Callable[..., None], *arguments: object) -> threading.Thread:

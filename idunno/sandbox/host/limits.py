@@ -99,7 +99,8 @@ async def exceeded_limit(
             stored += container.stored_bytes - exempt_bytes()
             quota = min(limits.disk_bytes, max(DISK_QUOTA_MIN, stored + free - DISK_RESERVE))
             if stored > quota:
-                why = f"{limits.disk_setting} in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"
+                setting = f"{limits.disk_setting} in node.toml" if limits.disk_setting else "a fixed limit"
+                why = setting if quota == limits.disk_bytes else "the disk is nearly full"
                 return SizeLimit(f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})")
             # A process that has just worked may still write megabytes before its next tick.
             is_stale, disk_due_s = has_worked, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)

@@ -217,6 +217,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     replication: str = ""
     # Such as an image's. They are not in `files`, because the names of their blocks are secret too.
     private_files: list[FileVersion] = []
+    fetched_blocks: dict[str, list[tuple[str, int]]] = {}  # by path, of the fetched files that the caller may read
     container: str = ""  # as in Needs
 
     @property

@@ -12,12 +12,14 @@ from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.model_changes import check_undeploy
+from idunno.coordinator.state_machine.permissions import may_read
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import check_modes, variants
 from idunno.coordinator.state_machine.schema.names import is_private, tracking_name
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, awaits_example, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
+from idunno.models.fetched.record import FETCHED_FOLDER
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     CHECK_UNDEPLOY,
@@ -123,6 +125,11 @@ class ApplicationCalls:
             [FileVersion(file.path, file.name, file.version) for file in public],
             [[(block.block, block.size) for block in file.blocks] for file in public],
             private_files=[FileVersion(file.path, file.name, file.version) for file in private],
+            fetched_blocks={
+                file.path: [(block.block, block.size) for block in file.blocks]
+                for file in private
+                if file.path.startswith(FETCHED_FOLDER) and may_read(file.name, call.actor, machine)
+            },
             versions=[one.version for one in kept],
             with_reference=[one.version for one in kept if one.reference],
             is_tracked=machine.namespace.find(tracking_name(model)) is not None,

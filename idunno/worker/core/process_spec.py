@@ -36,6 +36,14 @@ NO_SETTINGS: Final = ProcessSettings()
 
 
 @dataclass(frozen=True, slots=True)
+class Fetched:
+    """The fetched files of a version, on this worker."""
+
+    folders: tuple[str, ...]  # its unpacked archives; a container has none
+    variables: Mapping[str, str]  # as `Load.offline`
+
+
+@dataclass(frozen=True, slots=True)
 class ProcessSpec:
     """How a process runs. `settings` take effect at the load of its model, and all else at its
     start: a sandbox cannot be widened later."""
@@ -46,10 +54,13 @@ class ProcessSpec:
     gpu: Gpu | None = None
     image: str = ""  # the id of its container's image, in the node's image store; "": it has none
     settings: ProcessSettings = NO_SETTINGS
+    fetched: Fetched | None = None
 
     @property
     def fits_spare(self) -> bool:
         """Whether it needs no wider sandbox than a process that was started ahead."""
+        if self.fetched is not None:  # a spare's libraries have read their variables already
+            return False
         return self.network is None and not self.listens and self.gpu is None and not self.image
 
 

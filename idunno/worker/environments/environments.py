@@ -26,7 +26,7 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind, upstream
 from idunno.models.requirements.indexes import CUDA_NOTICE
 from idunno.models.requirements.stored import StoredRequirements
-from idunno.sandbox.host.limits import megabytes
+from idunno.sandbox.host.limits import Limits, megabytes
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
@@ -39,7 +39,7 @@ from idunno.sdfs.core.environment_names import (
     is_wheel,
     requirements_file,
 )
-from idunno.worker.core.process_spec import Network
+from idunno.worker.core.process_spec import Fetched, Network
 from idunno.worker.environments.granted_network import GrantedNetwork
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.lasting_lists import LastingLists
@@ -49,10 +49,11 @@ from idunno.worker.environments.upstream_access import network_for, settings_fil
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel, can_install
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.storage import stored_files
-from idunno.worker.storage.model_files import is_of_image
+from idunno.worker.storage.model_files import is_fetched, is_of_image
 from idunno.worker.storage.stored_files import STORE_S, on_disk
 
 if TYPE_CHECKING:
+    from idunno.worker.environments.fetched_store import FetchedStore
     from idunno.worker.images.images import Images
 
 log = logging.getLogger("idunno.worker")
@@ -102,6 +103,7 @@ class Environments(ModelCode):
         variables: Mapping[str, str] = os.environ,
         model_network: str = "granted",
         images: Callable[[], Images] | None = None,
+        fetched: Callable[[], FetchedStore] | None = None,
         admit_container: Callable[[str, int], Awaitable[None]] | None = None,
     ) -> None:
         self.unconfined = sandboxes.unconfined
@@ -114,7 +116,7 @@ class Environments(ModelCode):
         cache = variables.get(PACKAGE_CACHE)
         self._installed = Installed(Path(cache or sandboxes.directory, FOLDER), bytes_max)
         self._lasting = LastingLists(Path(cache), self._installed) if cache else None
-        self._images = images
+        self._images, self._fetched = images, fetched
         self._is_tidy = False
         self._resolvers, self._unpackers = asyncio.Semaphore(INSTALLERS_MAX), asyncio.Semaphore(INSTALLERS_MAX)
         self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
@@ -165,6 +167,16 @@ class Environments(ModelCode):
             raise Unresolvable("only a web app that requires containers can have an image: use `idunno deploy`")
         progress = self._progress[assignment.model, assignment.version] = Progress()
         return self._images().held(files, architecture, progress.begin)
+
+    def fetched(
+        self, assignment: Assignment, files: Sequence[ModelFile]
+    ) -> AbstractAsyncContextManager[Fetched | None]:
+        if not any(map(is_fetched, files)):
+            return super().fetched(assignment, files)
+        if not kind(assignment.runtime).runs_code or self._fetched is None:
+            raise Unresolvable("only a model with code can have fetched files: deploy it with `--no-fetch`")
+        progress = self._progress.setdefault((assignment.model, assignment.version), Progress())
+        return self._fetched().held(files, progress.begin)
 
     async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
         if assignment.runtime != upstream.KIND:
@@ -249,13 +261,13 @@ class Environments(ModelCode):
             async with self._resolvers:
                 wheels = await self._resolver.resolve(wanted, pins, folder, progress.lines)
             for number, wheel in enumerate(wheels, 1):
-                progress.step = _step("storing", wheel, number, wheels)
+                progress.step = wheel_step("storing", wheel, number, wheels)
                 await stored.put(wheel, str(folder / wheel.sha256))
             return await stored.add(wheels)
 
     async def _install(self, stored: StoredLists, wheels: list[Wheel], folder: Path, progress: Progress) -> None:
         for number, wheel in enumerate(wheels, 1):
-            progress.step = _step("installing", wheel, number, wheels)
+            progress.step = wheel_step("installing", wheel, number, wheels)
             async with self._lock(wheel.sha256):
                 if not await self._installed.has_package(wheel):
                     await self._unpack(stored, wheel, folder / wheel.sha256)
@@ -266,24 +278,29 @@ class Environments(ModelCode):
     async def _unpack(self, stored: StoredLists, wheel: Wheel, path: Path) -> None:
         if not await on_disk(path.exists):
             await stored.get(wheel, str(path))
-        async with (
-            self._unpackers,
-            finished(
-                self._sandboxes,
-                "idunno.worker.environments.unpack_process",
-                [str(path), wheel.sha256],
-                failure=f"{wheel.file} cannot be installed",
-                read=[str(path)],
-                limits=self._limits,
-            ) as own,
-        ):
-            await self._installed.add_package(wheel, Path(own, "package"))
-        await on_disk(path.unlink)
+        async with self._unpackers:
+            await extract_wheel(self._sandboxes, self._installed, wheel, path, self._limits)
 
     def _lock(self, subject: object) -> asyncio.Lock:
         return self._locks.setdefault(subject, asyncio.Lock())
 
 
-def _step(verb: str, wheel: Wheel, number: int, wheels: list[Wheel]) -> str:
+async def extract_wheel(
+    sandboxes: Sandboxes, installed: Installed, wheel: Wheel, path: Path, limits: Limits | None = None
+) -> None:
+    """Turn the file at `path` into an installed package. Raises IdunnoError."""
+    async with finished(
+        sandboxes,
+        "idunno.worker.environments.unpack_process",
+        [str(path), wheel.sha256],
+        failure=f"{wheel.file} cannot be installed",
+        read=[str(path)],
+        limits=limits,
+    ) as own:
+        await installed.add_package(wheel, Path(own, "package"))
+    await on_disk(path.unlink)
+
+
+def wheel_step(verb: str, wheel: Wheel, number: int, wheels: list[Wheel]) -> str:
     size = f", {megabytes(wheel.size)}" if wheel.size >= 10**6 else ""
     return f"{verb} {wheel.pin} ({number} of {len(wheels)}{size})"

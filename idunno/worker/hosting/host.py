@@ -363,8 +363,9 @@ class ModelHost:
         hold = self._exit_stack.enter_async_context
         environment = await hold(self._code.environment(self.assignment, files, self._load_allowed))
         image = await hold(self._code.image(self.assignment, files))
+        fetched = await hold(self._code.fetched(self.assignment, files))
         self._shares_cores = of_kind.one_process or on_gpu
-        spec = ProcessSpec(environment, network, of_kind.listens, image=image, settings=self.restarts.settings)
+        spec = ProcessSpec(environment, network, of_kind.listens, None, image, self.restarts.settings, fetched)
         self.processes.set_up(of_kind, spec, self._code)
         content = f"{of_kind.name} {digest(files)}"
         if environment:  # the wheels are installed in it already

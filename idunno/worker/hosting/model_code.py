@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, null
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.scheduler.core.common.messages import Assignment, NetworkFor
-from idunno.worker.core.process_spec import Network
+from idunno.worker.core.process_spec import Fetched, Network
 
 
 class Unresolvable(ModelFailed):
@@ -37,6 +37,12 @@ class ModelCode:
     def image(self, assignment: Assignment, files: Sequence[ModelFile]) -> AbstractAsyncContextManager[str]:
         """As `environment`, for the id of its container's image; "": it has no container."""
         return nullcontext("")
+
+    def fetched(
+        self, assignment: Assignment, files: Sequence[ModelFile]
+    ) -> AbstractAsyncContextManager[Fetched | None]:
+        """As `environment`, for its fetched files; None: it has none."""
+        return nullcontext()
 
     async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
         """None: the model's processes have none. Raises IdunnoError, as `environment` does."""

@@ -129,6 +129,9 @@ class ModelProcesses:
             threads = self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main)
             request = Load(folder, assignment.runtime, threads, signature, check_batching)
             role = ProcessRole(assignment.model, assignment.version, is_private, is_writable, settings)
+            if spec.fetched is not None:
+                role = dataclasses.replace(role, fetched=spec.fetched)
+                request = replace(request, offline=dict(spec.fetched.variables))
             runner.on_exit = partial(self._on_exit, runner)
             return await runner.load(_with_settings(request, settings), role, timeout_s=LOAD_S)
 

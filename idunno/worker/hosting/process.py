@@ -241,7 +241,9 @@ class ChildRunner:
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         if self.alive:
             runs_code = kind(runtime).runs_code
-            folder = await self._files.share_model(folder, runs_code=runs_code, is_writable=role.is_writable)
+            folder = await self._files.share_model(
+                folder, runs_code=runs_code, is_writable=role.is_writable, fetched=role.fetched
+            )
         self._begin_log(role.version, folder)
         self._sandbox.slows_prints = runtime == WEB
         self._sandbox.memory_limit = role.settings.memory_bytes

@@ -33,7 +33,7 @@ from idunno.ipc.control import (
     UniteKept,
 )
 from idunno.models.signature import Signature
-from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, ProcessSettings, ProcessSpec
+from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, Fetched, ProcessSettings, ProcessSpec
 
 
 class ModelDied(ModelFailed):
@@ -61,6 +61,7 @@ class ProcessRole:
     is_private: bool = False  # it gets no online requests
     is_writable: bool = False  # it runs in a copy of the model's folder
     settings: ProcessSettings = NO_SETTINGS
+    fetched: Fetched | None = None
 
 
 class Runner(Protocol):

@@ -11,11 +11,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from idunno.base.errors import NoRoom
 from idunno.ipc.control import SOURCES_MAX, WORKING_FOLDER
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.sandbox.host.sandboxes import Sandbox
-from idunno.worker.hosting.working_folder import external_data, make_copy
+from idunno.worker.core.process_spec import Fetched
+from idunno.worker.hosting.working_folder import make_copy
+from idunno.worker.storage.external_data import external_data
 from idunno.worker.storage.stored_files import on_disk
 
 OUTPUT: Final = "idunno-output.jsonl"
@@ -31,10 +34,14 @@ class SharedFiles:
         self._sandbox = sandbox
         self._inputs: dict[str, tuple[str, object]] = {}  # least recently used first
 
-    async def share_model(self, folder: str, *, runs_code: bool, is_writable: bool = False) -> str:
+    async def share_model(
+        self, folder: str, *, runs_code: bool, is_writable: bool = False, fetched: Fetched | None = None
+    ) -> str:
         """The path at which the process finds the model's folder."""
         sandbox_path = next(self._folders)
         await on_disk(lambda: folders.link(folder, sandbox_path))
+        if fetched is not None and fetched.folders:
+            return await on_disk(lambda: self._share_with_fetched(sandbox_path, fetched))
         if is_writable and (working := await on_disk(lambda: self._share_copy(sandbox_path))):
             return working
         if runs_code and await on_disk(lambda: any(os.path.isdir(f"{one}/onnx") for one in self._sandbox.path)):
@@ -50,6 +57,20 @@ class SharedFiles:
         self._sandbox.copied_bytes = folders.stored_bytes(staged)
         os.rename(staged, working)
         return working
+
+    def _share_with_fetched(self, folder: str, fetched: Fetched) -> str:
+        """As `_share_copy`, with a view of the fetched files in the copy and in the home."""
+        from idunno.worker.storage.fetched_view import add_view, move_into  # it would slow the node's start
+
+        home, read_only = Path(next(self._folders)), Path(next(self._folders))
+        if not make_copy(Path(folder), home / WORKING_FOLDER):
+            raise NoRoom(
+                "a writable copy of the model's folder has no room: free disk space, or send smaller ONNX files"
+            )
+        add_view(fetched.folders, home, read_only)
+        self._sandbox.copied_bytes = folders.stored_bytes(str(home))
+        move_into(home, Path(self._sandbox.own))
+        return f"{self._sandbox.own}/{WORKING_FOLDER}"
 
     async def share_input(self, path: str, kept: int = SOURCES_MAX) -> str:
         """The path at which the process finds an input. It is stable while the process has it

@@ -7,21 +7,17 @@
 #         ONNX files with their external data, for which onnx and onnxruntime refuse links.
 from __future__ import annotations
 
-import os
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from idunno.sandbox.host.limits import DISK_RESERVE
+from idunno.worker.storage.external_data import external_data
 
 COPIED_BYTES_MAX: Final = 64 * 1024**2
 """The smallest files are copied up to this total, which adds about 50 ms to a load."""
 REQUIRED_BYTES_MAX: Final = 1024**3
 """The most that is copied for rule 2. A model that needs more keeps its read-only folder."""
-PIECE_BYTES: Final = 1024 * 1024
-_LOCATION: Final = re.compile(rb"\n\x08location\x12([\x01-\x7f])")
-"""The key of a tensor's external data in protobuf, and the length of its value."""
 
 
 def make_copy(folder: Path, target: Path) -> bool:
@@ -54,13 +50,3 @@ def _to_copy(sizes: Mapping[Path, int]) -> set[Path]:
         if data := sizes.keys() & external_data(graph):
             copied |= {graph, *data}
     return copied
-
-
-def external_data(graph: Path) -> Iterator[Path]:
-    """The files that an ONNX file names. The names are the user's, so they may lead anywhere."""
-    with open(graph, "rb") as file:
-        piece = b""
-        while more := file.read(PIECE_BYTES):
-            piece = piece[-256:] + more  # a key and its value are shorter
-            for match in _LOCATION.finditer(piece):
-                yield graph.parent / os.fsdecode(piece[match.end() : match.end() + match[1][0]])

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 
 from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models.fetched.record import FETCHED_FOLDER
 from idunno.models.images.paths import IMAGE_FOLDER
 from idunno.worker.storage.cache import Cache, Part, Pin
 
@@ -15,6 +16,11 @@ from idunno.worker.storage.cache import Cache, Part, Pin
 def is_of_image(file: ModelFile) -> bool:
     """Whether it goes into Podman's store, and not into the cache."""
     return is_private(file.name) and file.path.startswith(IMAGE_FOLDER)
+
+
+def is_fetched(file: ModelFile) -> bool:
+    """Whether it is an archive of fetched files, or their index. Neither goes into the cache."""
+    return file.path.startswith(FETCHED_FOLDER) and is_private(file.name)
 
 
 class ModelFiles:
@@ -27,7 +33,7 @@ class ModelFiles:
 
     def hold(self, files: Sequence[ModelFile]) -> Callable[[], None]:
         """Call the result when the worker no longer holds the model."""
-        files = [file for file in files if not is_of_image(file)]
+        files = [file for file in files if not is_of_image(file) and not is_fetched(file)]
         self._parts = [Part(one.path, f"{one.name} version {one.version}", one.size, one.blocks) for one in files]
         return self._cache.want(self._parts)
 

@@ -39,6 +39,8 @@ def watch_refusals(folder: str, secrets: Iterable[str]) -> None:
             "multiprocessing.util": lambda module: _wrap(module, "spawnv_passfds", lambda *_: reporter.on_fork()),
         }
     )
+    if reporter.has_fetched:
+        after_import({"huggingface_hub.utils": partial(_watch_hub, reporter)})
 
 
 def audit_hook(reporter: Reporter) -> Callable[[str, tuple[Any, ...]], None]:
@@ -123,6 +125,16 @@ def _watch_which(reporter: Reporter, shutil: Any) -> None:
             reporter.on_missing_program(cmd)
 
     _wrap(shutil, "which", on_search)
+
+
+def _watch_hub(reporter: Reporter, utils: Any) -> None:
+    observers: dict[str, Observer] = {
+        "LocalEntryNotFoundError": lambda *_, **__: reporter.on_hub_miss(),
+        "OfflineModeIsEnabled": lambda *_, **__: reporter.on_offline_call(),
+    }
+    for name, observer in observers.items():
+        if (error := getattr(utils, name, None)) is not None:
+            _wrap(error, "__init__", observer)
 
 
 def _watch_uvloop(reporter: Reporter, uvloop: Any) -> None:

@@ -15,9 +15,12 @@ from urllib.parse import unquote
 
 from idunno.base.text import one_line
 from idunno.features.refusals.runner import callers, probes
+from idunno.features.refusals.runner.hub_misses import is_real_miss
 from idunno.ipc import refusals
 from idunno.ipc.masking import CHARACTERS_MIN, MASK
+from idunno.models.hosted import downloads
 from idunno.models.hosted.access import PORTS_VARIABLE
+from idunno.runner.interface.download_calls import is_download, is_probe
 from idunno.sandbox.child.restrictions import Restrictions
 
 NAME_CHARACTERS_MAX: Final = 100
@@ -36,6 +39,7 @@ class Reporter:
         self.restrictions, self.folder = restrictions, folder
         self._secrets = [unquote(secret).lower() for secret in secrets]
         self._granted = os.environ.get(PORTS_VARIABLE, "")
+        self.has_fetched = downloads.FETCHED_VARIABLE in os.environ
         self._reported: set[str] = set()
         self._lock = threading.RLock()  # a signal handler may make an attempt, too
 
@@ -45,18 +49,30 @@ class Reporter:
             return
         if _number(port):
             self.on_connection(host, port)
-        elif probes.needs_name_server(name):
+        elif probes.needs_name_server(name) and not self._is_harmless(name):
             self._report("the look-up of a host name", "deploy it with `--network` and the port that it needs", name)
 
     def on_connection(self, host: object, port: object) -> None:
         number = _number(port)
-        if self.restrictions.has_whole_network or number in self.restrictions.ports:
+        if self.restrictions.has_whole_network or number in self.restrictions.ports or self._is_harmless(_text(host)):
+            return
+        if downloads.is_download_host(_text(host)) or is_download(callers.frames()):
+            self._report("a download", downloads.download_remedy(has_fetched=self.has_fetched), _text(host))
             return
         if not number:
             self._report("a connection", "deploy it with `--network` and the port that it needs", _text(host))
             return
         ports = f"{self._granted},{number}" if self._granted else str(number)
         self._report(f"a connection to port {number}", f"to allow it, deploy with `--network {ports}`", _text(host))
+
+    def on_hub_miss(self) -> None:
+        if is_real_miss(self.folder):
+            self._warn(downloads.MISSED, downloads.FETCH_AGAIN)
+
+    def on_offline_call(self) -> None:
+        """Other calls of the hub fall back on the cache, which may then report a miss."""
+        if any("huggingface_hub/inference/" in frame.f_code.co_filename for frame in callers.frames()):
+            self._warn(downloads.OFFLINE_CALL, downloads.ONLINE)
 
     def on_other_socket(self, kind: str) -> None:
         self._report(f"a {kind} socket", "a model can use only TCP, to the ports of `--network`")
@@ -75,13 +91,19 @@ class Reporter:
         if not probes.is_probing_program("", self.folder):
             self._report("a child process, by fork or multiprocessing", NO_PROCESSES)
 
+    def _is_harmless(self, host: str) -> bool:
+        return self.has_fetched and (downloads.is_telemetry_host(host) or is_probe(callers.frames()))
+
     def _report(self, what: str, remedy: str, host: str = "") -> None:
+        self._warn(f"the sandbox refused {what}", remedy, host)
+
+    def _warn(self, what: str, remedy: str, host: str = "") -> None:
         with self._lock:
             if what in self._reported or len(self._reported) >= refusals.REFUSALS_MAX:
                 return
             self._reported.add(what)
             is_last = len(self._reported) == refusals.REFUSALS_MAX
-        warning = one_line(f"the sandbox refused {what}{callers.place_in(self.folder)}: {remedy}")
+        warning = one_line(f"{what}{callers.place_in(self.folder)}: {remedy}")
         if is_last:
             warning += "; further refusals are not reported"
         write_to_log(f"warning: {warning}")

@@ -1,0 +1,197 @@
+"""Starts a project in the sandbox on this machine, with a network, through a helper process."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.tasks import end
+from idunno.base.text import escaped
+from idunno.client.connection.package_cache import locked_cache
+from idunno.client.fetching.sandbox_files import added_to, entries_in
+from idunno.client.fetching.start import CERTIFICATE_VARIABLES, Response, Started, StartSettings
+from idunno.models.fetched import start_messages as messages
+from idunno.models.fetched.archives import Added
+from idunno.models.fetched.record import PROJECT
+from idunno.models.fetched.start_messages import LINE_BYTES_MAX, Reply, line_of
+from idunno.models.fetched.warm import WarmRequest
+from idunno.models.kinds import FoundModel
+
+HELPER: Final = "idunno.worker.fetching.main"
+PROGRESS_S: Final = 2.0
+PROGRESS_BYTES: Final = 10**6
+EXIT_S: Final = 2.0
+"""For a process that has closed its socket. Its own status says more than a kill."""
+STOP_S: Final = 120.0
+"""For the helper to delete the project's files."""
+
+
+@asynccontextmanager
+async def started_in_sandbox(found: FoundModel, settings: StartSettings) -> AsyncIterator[Started]:
+    """Raises InvalidArgument, ModelFailed, Unavailable, OSError."""
+    if not sys.platform.startswith("linux"):
+        raise InvalidArgument("only Linux has the sandbox for `--fetch`: deploy from there, or add `--container`")
+    async with AsyncExitStack() as cleanup:
+        project = SandboxedProject(found, settings)
+        await project.start_helper(cleanup)
+        try:
+            async with asyncio.timeout(settings.timeout_s):
+                await project.load()
+        except TimeoutError:
+            raise project.failure(
+                f"it has not started within {settings.timeout_s:g} s; give a longer timeout"
+            ) from None
+        yield project
+
+
+class SandboxedProject:
+    """Implements Started."""
+
+    def __init__(self, found: FoundModel, settings: StartSettings) -> None:
+        self._found, self._settings = found, settings
+        self._secrets = [name for name in settings.spec.secrets if name in settings.variables]
+        self._home: Path | None = None
+        self._is_set_up = asyncio.Event()  # or it has failed
+        self._turn = asyncio.Lock()
+        self._busy_checks = 0
+
+    async def start_helper(self, cleanup: AsyncExitStack) -> None:
+        cache = locked_cache(cleanup.enter_context(ExitStack()))
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self._replies, self._commands = await asyncio.open_connection(sock=ours, limit=LINE_BYTES_MAX)
+            cleanup.callback(self._commands.transport.abort)
+            self._plan = await asyncio.to_thread(self._helper_plan, cache, theirs.fileno())
+            self._helper = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", HELPER),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                pass_fds=[theirs.fileno()],
+                limit=LINE_BYTES_MAX,
+                cwd="/",
+                start_new_session=True,  # after Ctrl-C, it must still tidy up
+            )
+        assert self._helper.stdin is not None
+        self._orders = self._helper.stdin
+        self._ending = asyncio.create_task(self._follow_helper())
+        cleanup.push_async_callback(self._stop_helper)
+        self._orders.write(line_of(self._plan))
+
+    async def load(self) -> None:
+        await self._is_set_up.wait()
+        spec, variables = self._settings.spec, dict(self._settings.variables)
+        if self._plan.certificates:
+            variables |= dict.fromkeys(CERTIFICATE_VARIABLES, self._plan.certificates)
+        reply = await self._call(messages.LoadProject(spec.runtime, variables, self._secrets, spec.config.hosts))
+        if reply.error:
+            await self._stop_project()  # for its last lines
+            raise self.failure(reply.error)
+
+    async def send(self, request: WarmRequest) -> Response:
+        file = request.uploads[0].name if request.uploads else ""
+        reply = await self._call(messages.Send(request.method, request.target, request.headers, request.body, file))
+        if reply.error:
+            raise self.failure(f"{request}: {reply.error}")
+        return Response(reply.status, reply.start, reply.location)
+
+    async def run_python(self, code: str) -> str:
+        return (await self._call(messages.RunPython(code))).error
+
+    async def activity(self) -> int:
+        if not self._turn.locked() and (await self._call(messages.IsDownloading())).is_downloading:
+            self._busy_checks += 1
+        return self._busy_checks + await asyncio.to_thread(self._added_bytes)
+
+    async def finish(self) -> list[Added]:
+        await self._stop_project()
+        assert self._home is not None
+        return await asyncio.to_thread(added_to, self._home, self._given())
+
+    def failure(self, why: str) -> ModelFailed:
+        return ModelFailed(escaped(why))
+
+    def _given(self) -> set[str]:
+        files = [PurePosixPath(PROJECT, name) for name in self._plan.files]
+        return {str(path) for file in files for path in (file, *file.parents)}
+
+    def _added_bytes(self) -> int:
+        given, entries = self._given(), entries_in(self._home) if self._home else ()
+        return sum(found.st_size for name, found in entries if name not in given)
+
+    def _helper_plan(self, cache: Path, connection: int) -> messages.HelperPlan:
+        files = {}
+        for number, file in enumerate(self._found.files):
+            files[file.name] = str(file.path.resolve()) if file.path else self._saved(f"made-{number}", file.content)
+        bundle = self._settings.certificates
+        certificates = self._saved("certificates.pem", bundle) if bundle else ""
+        secrets = [self._settings.variables[name] for name in self._secrets]
+        return messages.HelperPlan(str(cache), files, certificates, connection, secrets)
+
+    def _saved(self, name: str, content: bytes) -> str:
+        path = self._settings.scratch.resolve() / name
+        path.write_bytes(content)
+        return str(path)
+
+    async def _call(self, command: messages.Command) -> Reply:
+        async with self._turn:
+            if not self._ending.done():
+                self._commands.write(line_of(command))
+                with suppress(ConnectionError, ValueError, msgspec.DecodeError):  # the helper knows why
+                    return await self._reply()
+                await asyncio.wait([self._ending], timeout=EXIT_S)
+            raise self.failure(await self._stop_project())
+
+    async def _reply(self) -> Reply:
+        """Shows the size of the downloads meanwhile, since not every library does."""
+        shown_bytes = 0
+        while True:
+            with suppress(TimeoutError):  # it is still working
+                return msgspec.json.decode(await asyncio.wait_for(self._replies.readline(), PROGRESS_S), type=Reply)
+            if (size := await asyncio.to_thread(self._added_bytes)) > shown_bytes + PROGRESS_BYTES:
+                shown_bytes = size
+                self._settings.on_line(f"{size / 1e6:,.0f} MB so far")
+
+    async def _follow_helper(self) -> str:
+        """Returns how the project has ended."""
+        assert self._helper.stdout is not None
+        try:
+            async for line in self._helper.stdout:
+                event = msgspec.json.decode(line, type=messages.Event)
+                if event.kind == "ended":
+                    return event.text
+                self._on_event(event)
+            return "idunno's helper process was killed"
+        finally:
+            self._is_set_up.set()
+
+    def _on_event(self, event: messages.Event) -> None:
+        if event.kind == "started":
+            self._home = Path(event.text)
+            self._is_set_up.set()
+        elif event.kind != "line":
+            self._settings.inform(escaped(event.text))
+        elif text := event.text.replace(f"{self._home}/{PROJECT}/", "").rstrip():
+            self._settings.on_line(escaped(text))
+
+    async def _stop_project(self) -> str:
+        if not self._ending.done():
+            self._orders.write(b"\n")
+        return await asyncio.wait_for(self._ending, STOP_S)
+
+    async def _stop_helper(self) -> None:
+        self._orders.close()
+        try:
+            await end(self._ending)
+            with suppress(TimeoutError):  # the next start removes the rest
+                await asyncio.wait_for(self._helper.communicate(), STOP_S)
+        finally:
+            if self._helper.returncode is None:
+                self._helper.kill()

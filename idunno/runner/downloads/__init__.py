@@ -1,0 +1,1 @@
+"""What a process does about downloads: in the start of `--fetch`, and with fetched files."""

@@ -1,0 +1,141 @@
+"""The process in which `--fetch` starts a project: in the sandbox, but with the whole network."""
+
+from __future__ import annotations
+
+import gc
+import os
+import runpy
+import socket
+import sys
+import tempfile
+import threading
+import time
+import traceback
+from itertools import chain
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base import text
+from idunno.base.errors import IdunnoError
+from idunno.formats.detection import kind_of_name
+from idunno.ipc.control import WORKING_FOLDER, Answer
+from idunno.ipc.masking import Mask
+from idunno.models.fetched.start_messages import Command, IsDownloading, LoadProject, Reply, RunPython, Send, line_of
+from idunno.models.hosted.downloads import OFFLINE_VARIABLE
+from idunno.models.hosted.web import WEB, WebRequest, path_and_query
+from idunno.models.kinds import import_object
+from idunno.models.timeouts import TIMEOUT_MAX_S
+from idunno.runner.adapters.code_errors import reason
+from idunno.runner.downloads.caches import keep_caches_in
+from idunno.runner.downloads.repeats import Receipts
+from idunno.runner.interface.download_calls import is_download
+from idunno.runner.interface.web import WebApp
+from idunno.runner.load import load_model
+from idunno.runner.requests import answer_example
+from idunno.runner.web import main_thread
+from idunno.sandbox.child.launcher import PACKAGES
+from idunno.sandbox.child.packages import keep_own_defaults
+
+COLLECT: Final = "idunno.runtimes.web.common.responses:collect"
+SHOWN_MAX: Final = 2_000
+"""Of an error or a response."""
+ONLINE: Final = dict.fromkeys((OFFLINE_VARIABLE, "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE"), "0")
+
+
+class Project:
+    """The project in this process."""
+
+    def __init__(self) -> None:
+        self._home = Path.home()
+        self._folder = self._home / WORKING_FOLDER
+
+    def handle(self, command: Command) -> Reply:
+        try:
+            match command:
+                case LoadProject():
+                    self._load(command)
+                case Send():
+                    return self._send(command)
+                case RunPython():
+                    _run(command.code)
+                case IsDownloading():
+                    return Reply(is_downloading=_is_downloading())
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - the client reports it
+            why = str(error) if isinstance(error, IdunnoError) else reason(error, self._folder)
+            return Reply(text.one_line(why, characters_max=SHOWN_MAX))
+        return Reply()
+
+    def _load(self, command: LoadProject) -> None:
+        text.MASKS[:] = [Mask([command.variables[name] for name in command.secrets]).text]
+        os.environ.update(command.variables)
+        time.tzset()
+        keep_caches_in(self._home, self._folder, ONLINE)
+        Receipts(self._home, self._folder).record_downloads()
+        if PACKAGES in os.environ:
+            keep_own_defaults(os.environ[PACKAGES])
+        self._model = load_model(command.runtime, str(self._folder), 1, hosts=command.hosts)
+
+    def _send(self, command: Send) -> Reply:
+        if (app := self._model.inner.web) is not None:
+            return _request(app, command)
+        try:
+            answer_example(self._model, Answer(command.body, kind_of_name(command.file) or "json", TIMEOUT_MAX_S))
+        except IdunnoError as error:
+            return Reply(status=500, start=text.one_line(str(error)).encode())
+        return Reply()
+
+
+def _request(app: WebApp, command: Send) -> Reply:
+    given = {"host": "localhost", **command.headers, "content-length": str(len(command.body))}
+    headers = [(name.encode(), value.encode()) for name, value in given.items()]
+    path, query = path_and_query(command.target)
+    request = WebRequest(command.method, path, query, headers, client=("127.0.0.1", 0), server=("localhost", 80))
+    response: Any = app.begin(import_object(COLLECT)(app, request, command.body)).result()
+    location = response.headers.get(b"location", b"")[:SHOWN_MAX].decode(errors="replace")
+    return Reply(status=response.status, start=bytes(response.body[:SHOWN_MAX]), location=location)
+
+
+def _run(code: str) -> None:
+    """In this process, it has the variables and the working directory that the project has set."""
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", suffix=".py") as file:
+        file.write(code)
+        file.flush()
+        runpy.run_path(file.name)
+    gc.collect()  # it may have loaded gigabytes
+
+
+def _is_downloading() -> bool:
+    """A thread may wait for a slow server, or still import the library that will download."""
+    stacks = sys._current_frames()
+    del stacks[threading.get_ident()]
+    for innermost in stacks.values():
+        frames = [frame for frame, _ in traceback.walk_stack(innermost)]
+        if is_download(frames) or any(map(_imports_library, frames)):
+            return True
+    return False
+
+
+def _imports_library(frame: FrameType) -> bool:
+    is_module = frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__"
+    return is_module and WORKING_FOLDER not in frame.f_code.co_filename
+
+
+def main() -> None:
+    os.dup2(2, 1)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    connection, project = socket.socket(fileno=int(sys.argv.pop(1))), Project()
+    connection.setblocking(True)
+    commands = map(msgspec.json.Decoder(Command).decode, connection.makefile("rb"))
+    load = next(commands)
+
+    def serve() -> None:
+        for command in chain([load], commands):
+            connection.sendall(line_of(project.handle(command)))
+
+    if isinstance(load, LoadProject) and load.runtime == WEB:
+        main_thread.lend_during(serve)
+    else:
+        serve()

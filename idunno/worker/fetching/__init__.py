@@ -1,0 +1,1 @@
+"""The helper with which `--fetch` starts a project on the client's machine, as a worker would."""

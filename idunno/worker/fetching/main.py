@@ -1,0 +1,143 @@
+"""The helper's process (models/fetched/start_messages.py). It ends and tidies up when its input
+does, and so also after the client is killed.
+
+Unlike on a worker, the project has UDP for its look-ups, no load timeout, and most of the disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import ssl
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError
+from idunno.base.tasks import end, in_thread
+from idunno.ipc.control import WORKING_FOLDER
+from idunno.ipc.last_lines import LastLines, MaskedOutput
+from idunno.ipc.masking import Mask
+from idunno.ipc.spawn import ending
+from idunno.models.fetched.record import FETCHED_BYTES_MAX
+from idunno.models.fetched.start_messages import Event, HelperPlan, line_of
+from idunno.sandbox.host import folders
+from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
+from idunno.worker.environments.environments import Progress
+from idunno.worker.environments.granted_network import READ
+from idunno.worker.fetching.packages import Packages
+
+LIMITS: Final = Limits(disk_bytes=2 * FETCHED_BYTES_MAX, disk_setting="")
+"""A download may have a temporary copy."""
+PROGRESS_S: Final = 0.5
+PLAN_BYTES_MAX: Final = 64 * 1024**2
+LINE_CHARACTERS_MAX: Final = 2_000
+
+
+class Helper:
+    """One start of a project."""
+
+    def __init__(self, plan: HelperPlan) -> None:
+        self._plan, self._sandboxes = plan, Sandboxes(plan.cache, LIMITS)
+        self.sandbox: Sandbox | None = None
+
+    async def run(self) -> None:
+        """Returns when the project has ended. Its files stay until the sandbox is closed."""
+        how = "idunno's helper has failed"
+        try:
+            await self._sandboxes.remove_leftovers()
+            if why := self._sandboxes.unconfined:
+                _tell(Event("notice", f"warning: the project starts without a sandbox on this machine, because {why}"))
+            self.sandbox = sandbox = await self._start(await self._install())
+            await in_thread(self._copy_project, sandbox)
+            _tell(Event("started", sandbox.own))
+            how = await self._follow(sandbox)
+        except (IdunnoError, OSError) as error:
+            how = str(error)
+        finally:
+            _tell(Event("ended", how))
+
+    async def _install(self) -> str:
+        progress = Progress()
+        reporting = asyncio.create_task(_report(progress))
+        try:
+            return await Packages(self._sandboxes, self._plan.files, progress).environment()
+        finally:
+            await end(reporting)
+
+    async def _start(self, environment: str) -> Sandbox:
+        system, connection = ssl.get_default_verify_paths(), self._plan.connection
+        sandbox = await self._sandboxes.start(
+            "idunno.runner.fetching",
+            [str(connection)],
+            inherited=[connection],
+            environment=environment,
+            read=[*READ, self._plan.certificates, system.openssl_cafile, system.openssl_capath],
+            network=True,
+        )
+        os.close(connection)
+        sandbox.slows_prints = True
+        return sandbox
+
+    def _copy_project(self, sandbox: Sandbox) -> None:
+        """The copy is made where the code in the project's packages cannot redirect it."""
+        staged = Path(sandbox.given, WORKING_FOLDER)
+        for name, path in self._plan.files.items():
+            (staged / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(path, staged / name)
+        sandbox.copied_bytes = folders.stored_bytes(str(staged))
+        staged.rename(Path(sandbox.own, WORKING_FOLDER))
+
+    async def _follow(self, sandbox: Sandbox) -> str:
+        """Pass on what the project prints. Returns how it has ended."""
+        assert sandbox.pipes.stderr is not None
+        lines, output = LastLines(), MaskedOutput(sandbox.pipes.stderr.read)
+        lines.on_lines, output.mask = _tell_lines, Mask(self._plan.secrets)
+        await lines.read(output)
+        await sandbox.exited()
+        return f"its process has ended: {sandbox.kill_reason or ending(sandbox.transport.get_returncode())}"
+
+
+async def _report(progress: Progress) -> None:
+    told, notices = "", 0
+    while True:
+        await asyncio.sleep(PROGRESS_S)
+        if str(progress) != told:
+            _tell(Event("step", told := str(progress)))
+        for notice in progress.notices[notices:]:
+            _tell(Event("notice", notice))
+        notices = len(progress.notices)
+
+
+def _tell_lines(lines: list[str]) -> None:
+    for line in lines:
+        _tell(Event("line", line[:LINE_CHARACTERS_MAX]))
+
+
+def _tell(event: Event) -> None:
+    with suppress(ConnectionError):  # the client has gone, so the input ends too
+        sys.stdout.buffer.write(line_of(event))
+        sys.stdout.buffer.flush()
+
+
+async def _serve() -> None:
+    orders = asyncio.StreamReader(PLAN_BYTES_MAX)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(orders), sys.stdin)
+    helper = Helper(msgspec.json.decode(await orders.readline(), type=HelperPlan))
+    running = asyncio.create_task(helper.run())
+    try:
+        while await orders.readline() and helper.sandbox is not None:
+            helper.sandbox.kill()
+    finally:
+        await end(running)
+        if helper.sandbox is not None:
+            await helper.sandbox.close()
+
+
+if __name__ == "__main__":
+    asyncio.run(_serve())
