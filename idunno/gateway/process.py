@@ -142,7 +142,7 @@ class Process:
                 for server in self._servers:
                     server.set_readiness(message)
             case Drain():
-                self.dispatcher.inbound.drain()
+                self.dispatcher.drain()
                 self._tasks.begin(self._drain(message.grace_s), "end")
             case GetStats():
                 self._link.respond(self._stats(message))

@@ -121,6 +121,20 @@ class WebEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     is_last: bool = False
 
 
+class TunnelFrame(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="tunnel"):
+    """A message of a tunnel (tunnels.py), in either direction. It gets no response."""
+
+    tunnel: int
+    kind: Literal["socket", "upload", "data", "credit", "end", "abort", "reset"]
+    """The first two open it. "reset" aborts all that earlier gateways have opened."""
+    credit: Annotated[int, msgspec.Meta(ge=0)] = 0
+    process: int = 0  # in the first frame: the number of its channel
+
+    @property
+    def is_last(self) -> bool:
+        return self.kind in ("end", "abort")
+
+
 class Refusal(msgspec.Struct, frozen=True, gc=False):
     request: int
     code: str
@@ -181,12 +195,17 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     errors_size: Annotated[int, msgspec.Meta(ge=0)] = 0
     """The data ends with so many bytes of row errors: a JSON object by position. `rows` and the
     outputs leave those rows out."""
+    frame: TunnelFrame | None = None
+    has_tunnels: bool = False  # in a report
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | WebStep | RowsWithOptions | BodiesWithOptions
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[BatchRequest]] = msgspec.msgpack.Decoder(BatchRequest)
+_TO_WEB_APP: Final[msgspec.msgpack.Decoder[BatchRequest | TunnelFrame]] = msgspec.msgpack.Decoder(
+    BatchRequest | TunnelFrame
+)
 _RESPONSES: Final = msgspec.msgpack.Decoder(BatchResponse)
 encode = _ENCODER.encode
 
@@ -200,4 +219,5 @@ def with_options(batch: BatchRequest) -> BatchRequest:
 
 
 decode_request: Final = message_decoder(_REQUESTS.decode, "a request to a model")
+decode_for_web_app: Final = message_decoder(_TO_WEB_APP.decode, "a request to a model")
 decode_response: Final = message_decoder(_RESPONSES.decode, "a response from a model")

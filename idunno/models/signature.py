@@ -201,6 +201,10 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     port: int = 0  # on which its container has answered at its first load
 
     @property
+    def has_container(self) -> bool:
+        return bool(self.port)
+
+    @property
     def image(self) -> ImagePreprocessing | None:
         """How images are preprocessed. None: the model takes no images."""
         return self.picture

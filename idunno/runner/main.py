@@ -406,13 +406,15 @@ class ServeLoop:
         if self._channel is None:
             return work()
         ended, end = os.pipe()
+        waiting = select.poll()  # beside many WebSockets, `ended` is too high for select(2)
+        waiting.register(ended, select.POLLIN)
+        waiting.register(self._channel.fileno(), select.POLLIN)
         try:
             with ThreadPoolExecutor(1) as thread:
                 result = thread.submit(work)
                 result.add_done_callback(lambda _: os.write(end, b"."))
                 while self._channel is not None:
-                    arrived, _, _ = select.select([ended, self._channel.fileno()], [], [])
-                    if ended in arrived:
+                    if ended in dict(waiting.poll()):
                         break
                     self._serve(self._channel)
                 return result.result()

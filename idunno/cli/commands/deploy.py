@@ -26,7 +26,7 @@ from idunno.cli.common.project_options import (
 )
 from idunno.cli.common.running import agree, can_ask, connect, note, result, usage, work
 from idunno.cli.common.wait_reason import WaitReason
-from idunno.cli.common.web_urls import WebUrls, web_urls
+from idunno.cli.common.web_urls import WebUrls, page_note, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
@@ -218,7 +218,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
         agree(f"Let it serve {name} anyway?")
         info, urls = attempt(must_answer=False)
 
-    for line in (*_worker_notes(info, options), *_version_notes(info, options, urls.shown())):
+    for line in (*_worker_notes(info, options), *_version_notes(info, options, urls)):
         note(line)
     fields: dict[str, object] = {"replay": info.replay, "source": info.source}
     fields |= urls.json_fields()
@@ -335,6 +335,8 @@ async def _deploy(cluster: Cluster, request: DeployRequest, terminal: _Terminal)
     urls = WebUrls()
     with suppress(IdunnoError):
         urls = await web_urls(cluster, name, info.runtime)
+        if info.runtime == "web":
+            urls = urls._replace(page=await page_note(cluster, name, info.version))
     if request.reference is None and info.replay is not None:
         with suppress(IdunnoError):
             await _note_dropped_reference(cluster, name, info.replay.against)
@@ -401,7 +403,7 @@ def _worker_notes(info: ModelInfo, options: DeployOptions) -> Iterator[str]:
         yield f"{requested} workers were requested, but only {nodes} can hold {info.model} now"
 
 
-def _version_notes(info: ModelInfo, options: DeployOptions, urls: list[str]) -> Iterator[str]:
+def _version_notes(info: ModelInfo, options: DeployOptions, urls: WebUrls) -> Iterator[str]:
     name, version = info.model, info.version
     if rule := options["rule"]:
         yield f"the cluster promotes or rolls back version {version} by the rule {rule}: see `idunno models {name}`"
@@ -413,8 +415,10 @@ def _version_notes(info: ModelInfo, options: DeployOptions, urls: list[str]) -> 
         )
     if info.source:
         yield f"version {version} is from {render.printable(info.source)}"
-    for url in urls:
-        yield f"it is served at {url}"
+    if urls.page:
+        yield urls.page
+    else:
+        yield from (f"it is served at {url}" for url in urls.shown())
 
 
 def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool]:

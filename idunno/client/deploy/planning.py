@@ -53,6 +53,11 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
             "these are the files of a container version, but no image is read from them: deploy its project, or a "
             "folder of `idunno export --models` on this machine"
         )
+    if request.rollout.canary and spec.launch.container is not None and spec.launch.container.framework:
+        raise InvalidArgument(
+            f"{spec.launch.container.framework} keeps its sessions in one process, and a canary would split each "
+            "page's requests between two: deploy it without `--canary`, or try it under another name"
+        )
     found = replace(found, warnings=unsupplied(found.warnings, spec.config))
     await asyncio.to_thread(check_variables, found, spec)
 

@@ -45,7 +45,8 @@ def choose(
         how = "for one process, deploy it with `--workers 1`, and `processes = 1` in model.toml"
         return Choice(replication, counts, f"{REPLICATED}, because of {promise}; {how}")
 
-    if was_replicated and not counts.allow_only_one:
+    has_sessions = launch.container is not None and launch.container.framework
+    if was_replicated and not counts.allow_only_one and not has_sessions:
         conflict = ONE_IN_COMMAND if launch.workers == 1 else "nothing promises that it keeps no state"
         warning = (
             f"{REPLICATED}, because the serving version has them, although {conflict}: "

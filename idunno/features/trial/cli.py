@@ -14,8 +14,9 @@ from idunno.cli.commands.predictions import given_input, output_lines
 from idunno.cli.common.command_offer import late_hint, offering_command
 from idunno.cli.common.options import LOCAL, Section, command
 from idunno.cli.common.project_options import ProjectFlags, project_options
-from idunno.cli.common.running import note, result, seconds_since, usage, work
+from idunno.cli.common.running import can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import param_option
+from idunno.cli.common.web_urls import page_note
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -44,7 +45,10 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
 
     It needs no cluster, and keeps its packages for the next time. The value of each --secret comes
     from the environment variable of its name. With --container or image:, the node needs Podman.
+    On a terminal, a Gradio or Streamlit app without an input is served until Ctrl-C.
     """
+    import asyncio
+
     from idunno.client.deploy.reporting import UNTRIED
     from idunno.client.temporary import trial_node
 
@@ -53,6 +57,7 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
         raise usage(f"a temporary node has no secrets: set the environment variable {unset[0]}")
 
     warnings: set[str] = set()
+    page = ""
 
     def show(text: str) -> None:
         """A refusal comes both from the log and from the deploy."""
@@ -66,10 +71,15 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
             show(_as_try(text))
 
     async def answer(cluster: Cluster) -> list[Any]:
+        nonlocal page
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        await cluster.deploy(NAME, path, api=api, told=tell, **options)
+        info = await cluster.deploy(NAME, path, api=api, told=tell, **options)
         if not data:
+            page = await page_note(cluster, NAME, info.version)
+            if page and can_ask():
+                note(f"{page} (Ctrl-C ends it)")
+                await asyncio.Event().wait()
             return []
         found = await cluster.predict(NAME, given, params=params)
         if found.note:
@@ -85,7 +95,8 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
         finally:
             if hint := late_hint(warnings):
                 note(f"{_as_try(hint)}\n")
-    text = output_lines(outputs) if data else "it loads: give an input to call it\n"
+    next_step = "run this on a terminal to open its page" if page else "give an input to call it"
+    text = output_lines(outputs) if data else f"it loads: {next_step}\n"
     result({"outputs": outputs, "seconds": seconds_since(began)}, lambda: click.echo(text, nl=False))
 
 

@@ -63,6 +63,7 @@ from idunno.ipc.inference import (
     Output,
     RowsRequest,
     StreamRequest,
+    WebEvent,
     WebStep,
     decode_response,
     encode,
@@ -285,6 +286,7 @@ class LocalChannel(Channel):
     def close(self) -> None:
         if self._gathering is not None:
             self._gathering.cancel()
+        self.web.tunnels.on_lost()
         self.web.outbox.clear()
         self._packets.close()
 
@@ -346,7 +348,11 @@ class LocalChannel(Channel):
 
     def _on_web_response(self, response: BatchResponse, head: bytes, data: bytes) -> None:
         now, self.web.open = self._owner.clock(), response.open_streams
-        if response.calls is not None:
+        if response.frame is not None:
+            self.web.tunnels.deliver(response.frame, data)
+        elif response.calls is not None:
+            if response.has_tunnels:
+                self.web.tunnels.reset_once()
             self._owner.on_computed(self, msgspec.structs.replace(response, calls=self.web.with_waits(response.calls)))
         if (step := self.web.pop(response.id, now)) is not None:
             if (trip := step.trip) is not None:
@@ -413,9 +419,14 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
 def _web_outcome(response: BatchResponse, data: bytes, version: int) -> WebResponse | IdunnoError:
     for refusal in response.refused:
         return from_code(refusal.code if refusal.code in PROCESS_ERROR_CODES else ModelFailed.code, refusal.text[:1000])
-    if (event := response.web) is None or (event.status < 200 and (event.status or event.is_last or data)):
+    if (event := response.web) is None or (event.status < 200 and not _may_lack_status(event, data)):
         return ModelFailed("the app's process sent a response that does not match the request")
     return WebResponse(version, status=event.status, headers=event.headers, body=data, is_last=event.is_last)
+
+
+def _may_lack_status(event: WebEvent, data: bytes) -> bool:
+    """Whether it is valid without a final status: it is empty, or accepts a WebSocket."""
+    return not data and event.status == (101 if event.is_last else 0)
 
 
 def _split_response(response: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Final, TypeAlias
 
 from idunno.base.os_errors import reason
 from idunno.gateway.channels.links import Link, LinkConnection, Message, Ping, ProcessList, Ticket
@@ -18,6 +18,8 @@ from idunno.gateway.channels.node_link import accept_batch
 from idunno.gateway.control.messages import Invitation, Predict
 from idunno.gateway.http.tls import own_context
 from idunno.gateway.inference.core.request import InferenceRequest
+from idunno.ipc.inference import TunnelFrame
+from idunno.ipc.tunnels import WINDOW_BYTES, Tunnels
 
 log = logging.getLogger("idunno.gateway")
 
@@ -25,16 +27,24 @@ TICKET_S: Final = 10.0
 """The time that a peer has to connect and present its ticket."""
 UNAUTHENTICATED_MAX: Final = 256
 """The limit on connections without a ticket. All nodes of the largest cluster may come at once."""
+SILENT_S: Final = 15.0
+"""A peer pings while it has tunnels. After one or two such intervals without a ping, they end."""
+
+FindTunnels: TypeAlias = Callable[[int], Tunnels | None]
+"""Those of the local channel with this number."""
 
 
 class _InboundPeer:
     """Implements links.Listener."""
 
-    def __init__(self, node: str, submit: Callable[[InferenceRequest], None], expiry: float) -> None:
+    def __init__(self, node: str, submit: Callable[[InferenceRequest], None], find: FindTunnels, expiry: float) -> None:
         self.node, self.expiry, self.ticket = node, expiry, secrets.token_bytes(32)
         self.connections: dict[bool, LinkConnection] = {}  # True: the one for large messages
         self.link: Link | None = None
         self._submit, self._now = submit, asyncio.get_running_loop().time
+        self._find, self._tunnels = find, Tunnels(self._send_frame)
+        self._has_pinged = False
+        self._watch: asyncio.TimerHandle | None = None
 
     def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None:
         if self.link is None:
@@ -42,7 +52,12 @@ class _InboundPeer:
         elif isinstance(message, Predict):
             accept_batch(message, bytes(data), self._now(), self, self.link.send, self._submit)
         elif isinstance(message, Ping):
+            self._has_pinged = True
             connection.send(message)
+        elif isinstance(message, TunnelFrame) and message.kind in WINDOW_BYTES:
+            self._open_tunnel(message)
+        elif isinstance(message, TunnelFrame):
+            self._tunnels.deliver(message, bytes(data))
 
     def on_lost(self, connection: LinkConnection) -> None:
         self.close()
@@ -51,14 +66,37 @@ class _InboundPeer:
         self.link, self.expiry = None, 0.0
         for connection in self.connections.values():
             connection.close()
+        self._tunnels.on_lost()
+
+    def _open_tunnel(self, first: TunnelFrame) -> None:
+        """Pass its frames between the link and the process."""
+        if (process := self._find(first.process)) is None:
+            self._send_frame(TunnelFrame(first.tunnel, "abort"), b"")
+            return
+        self._tunnels.receivers[first.tunnel] = process.send
+        process.open(first, self._tunnels.send)
+        self._has_pinged = True
+        if self._watch is None:
+            self._check_pings()
+
+    def _send_frame(self, frame: TunnelFrame, data: bytes) -> None:
+        if self.link is not None:
+            self.link.send_frame(frame, data)
+
+    def _check_pings(self) -> None:
+        has_pinged, self._has_pinged, self._watch = self._has_pinged, False, None
+        if self._tunnels.receivers and has_pinged:
+            self._watch = asyncio.get_running_loop().call_later(SILENT_S, self._check_pings)
+        elif self._tunnels.receivers:
+            self.close()
 
 
 class InboundPeers:
     """Implements links.Listener for connections without a ticket."""
 
-    def __init__(self, submit: Callable[[InferenceRequest], None]) -> None:
+    def __init__(self, submit: Callable[[InferenceRequest], None], find: FindTunnels) -> None:
         self.address = "127.0.0.1", 0
-        self._submit = submit
+        self._submit, self._find = submit, find
         self._peers: dict[str, _InboundPeer] = {}  # by their nodes
         self._unauthenticated: dict[LinkConnection, asyncio.TimerHandle] = {}
         self._processes = ProcessList([])
@@ -76,7 +114,8 @@ class InboundPeers:
             return Invitation()
         if node in self._peers:
             self._peers[node].close()
-        peer = self._peers[node] = _InboundPeer(node, self._submit, asyncio.get_running_loop().time() + TICKET_S)
+        expiry = asyncio.get_running_loop().time() + TICKET_S
+        peer = self._peers[node] = _InboundPeer(node, self._submit, self._find, expiry)
         return Invitation(port=port, fingerprint=self._fingerprint, ticket=peer.ticket)
 
     def announce(self, processes: ProcessList) -> None:

@@ -4,6 +4,7 @@
 # Rule 1: the connecting peer sends batches, and the other responds. Two directions need two links.
 # Rule 2: a link has two connections. Large messages take the second, and delay nothing else.
 # Rule 3: a link ends when either connection does. Batches in flight get no response.
+# Rule 4: all frames of tunnels take the second connection, so that they stay in order.
 from __future__ import annotations
 
 import asyncio
@@ -17,6 +18,7 @@ from idunno.base.errors import DecodeError
 from idunno.base.structs import message_decoder
 from idunno.gateway.control.messages import Predict, Predicted, encode
 from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX
+from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.packets import INLINE_BYTES, Bytes
 from idunno.wire.frames import FrameDecoder, Kind, frame_head
 
@@ -49,7 +51,7 @@ class Ping(msgspec.Struct, frozen=True, tag="ping"):
     """The accepting peer echoes it."""
 
 
-Message: TypeAlias = Ticket | ProcessList | Ping | Predict | Predicted
+Message: TypeAlias = Ticket | ProcessList | Ping | Predict | Predicted | TunnelFrame
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 _decode: Final = message_decoder(_DECODER.decode, "a message from another gateway")
 
@@ -113,6 +115,9 @@ class Link:
 
     def send(self, message: Message, data: Sequence[Bytes] = ()) -> None:
         (self._large if sum(map(len, data)) > INLINE_BYTES else self._small).send(message, data)
+
+    def send_frame(self, frame: TunnelFrame, data: bytes) -> None:
+        self._large.send(frame, [data])
 
     def close(self) -> None:
         self._small.close()

@@ -1,10 +1,11 @@
 # The gateways of other nodes to which this one sends batches.
 #
-# Rule 1: a link is opened when a model needs it, and nothing waits for it: until it is there,
+# Rule 1: a link is opened when a model needs it, and only tunnels wait for it: until it is there,
 #         requests stay here or go through the nodes.
 # Rule 2: a gateway with batches in flight that is silent for SILENT_S is disconnected. Its batches
 #         are retried, which is safe because models change nothing. For those that may have effects,
-#         the link stays open for up to PATIENCE_S, but takes no others.
+#         the link stays open for up to PATIENCE_S, but takes no others. With tunnels it also
+#         stays open that long, and serves again if the gateway responds.
 # Rule 3: the ticket is presented only to the certificate that the invitation names.
 from __future__ import annotations
 
@@ -15,13 +16,15 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
+from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.gateway.channels.links import Link, LinkConnection, Message, Ping, ProcessList, Ticket
 from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.control.messages import Invitation, Predict, Predicted
-from idunno.ipc.inference import BatchRequest, encode
+from idunno.ipc.inference import BatchRequest, TunnelFrame, encode
 from idunno.ipc.packets import Bytes
+from idunno.ipc.tunnels import LINK_S, Tunnels
 from idunno.wire.certificates import client_context, fingerprint
 
 log = logging.getLogger("idunno.gateway")
@@ -30,6 +33,7 @@ SILENT_S: Final = 0.5
 PINGS_MAX: Final = 5
 """Pings per SILENT_S. They are counted, not timed, so a pause of this process drops no link."""
 PATIENCE_S: Final = 10.0
+LINK_CHECK_S: Final = 0.02
 CONNECT_S: Final = 3.0
 INVITATION_INTERVAL_S: Final = 5.0
 """The minimum interval between requests to a node for an invitation."""
@@ -49,6 +53,8 @@ class OutboundPeer:
         self.weighs_offers = False
         self._small, self._large = LinkConnection(self), LinkConnection(self)
         self._link = Link(self._small, self._large)
+        self.tunnels = Tunnels(self._send_frame)
+        self._announcement = ProcessList([])  # the last one
         self._numbers = itertools.count()
         self._in_flight: dict[int, RemoteChannel] = {}
         self._missed_pings = 0  # since the last message
@@ -71,7 +77,7 @@ class OutboundPeer:
         self._in_flight[number] = channel
         self._link.send(Predict(number, *channel.key, encode(batch)), data)
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS_MAX, self._ping)
+            self._ping_soon()
 
     def close(self) -> None:
         self.is_closed = True
@@ -79,6 +85,7 @@ class OutboundPeer:
         if self._timer is not None:
             self._timer.cancel()
         self._give_up({})
+        self.tunnels.on_lost()
 
     # -- called by the connections -----------------------------------------------------------------
 
@@ -87,13 +94,23 @@ class OutboundPeer:
         if isinstance(message, Predicted) and message.id in self._in_flight:
             self._in_flight.pop(message.id).receive(message, data)
         elif isinstance(message, ProcessList):
-            self.is_connected = True
+            self.is_connected, self._announcement = True, message
             self._update_processes(message)
+        elif isinstance(message, TunnelFrame):
+            self.tunnels.deliver(message, bytes(data))
+        elif not self.is_connected and self.tunnels.receivers:
+            self.is_connected = True
+            self._update_processes(self._announcement)
 
     def on_lost(self, connection: LinkConnection) -> None:
         self.close()
 
     # -- inside ------------------------------------------------------------------------------------
+
+    def _send_frame(self, frame: TunnelFrame, data: bytes) -> None:
+        self._link.send_frame(frame, data)
+        if self._timer is None:
+            self._ping_soon()
 
     def _give_up(self, kept: dict[int, RemoteChannel]) -> None:
         self.is_connected = False
@@ -111,17 +128,20 @@ class OutboundPeer:
 
     def _ping(self) -> None:
         self._timer = None
-        if not self._in_flight and self.is_connected:
+        if not (self._in_flight or self.tunnels.receivers) and self.is_connected:
             return
         self._missed_pings += 1
         if self._missed_pings >= PINGS_MAX or not self.is_connected:
             kept = {number: one for number, one in self._in_flight.items() if one.in_flight[0].is_unrepeatable}
-            if not kept or self._missed_pings >= PINGS_MAX * PATIENCE_S / SILENT_S:
+            if not (kept or self.tunnels.receivers) or self._missed_pings >= PINGS_MAX * PATIENCE_S / SILENT_S:
                 log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
                 self.close()
                 return
             self._give_up(kept)
         self._link.send(Ping())
+        self._ping_soon()
+
+    def _ping_soon(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS_MAX, self._ping)
 
 
@@ -147,6 +167,19 @@ class OutboundPeers:
     def link_to(self, node: str) -> OutboundPeer | None:
         peer = self._peers.get(node)
         return peer if peer is not None and peer.is_connected and not peer.is_closed else None
+
+    async def wait_for_link(self, node: str, clock: Callable[[], float]) -> OutboundPeer:
+        """For a tunnel, which the nodes do not relay. Raises ModelFailed."""
+        deadline = clock() + LINK_S
+        while (peer := self.link_to(node)) is None:
+            if clock() >= deadline:
+                raise ModelFailed(
+                    f"WebSockets and large uploads need a link to the gateway of {node}, which cannot be reached: "
+                    f"set `gateway_port` in its node.toml and open that port to all nodes, or send this to {node}"
+                )
+            self.discover([node], clock())
+            await asyncio.sleep(LINK_CHECK_S)
+        return peer
 
     def discover(self, nodes: Sequence[str], now: float) -> None:
         """Make links to some of these nodes that have none."""

@@ -7,10 +7,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from idunno.base.errors import Exhausted
+from idunno.gateway.channels.tunnels import ProcessTunnels
 from idunno.gateway.inference.core.request import InferenceRequest, PackedRows, Relayed, RoundTrip
 from idunno.ipc.inference import CallLoad, encode
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Packets
+from idunno.ipc.tunnels import FRAMES_MAX
 from idunno.models.hosted.web import BODY_BYTES_MAX, REQUESTS_MAX
 
 SILENT_S: Final = 0.5
@@ -28,7 +30,8 @@ class WebSteps:
 
     def __init__(self, packets: Packets, first_id: int) -> None:
         self._first_id = self._last_id = first_id
-        self.outbox: Outbox[bytes] = Outbox(packets.try_send, 4 * REQUESTS_MAX)
+        self.outbox = outbox = Outbox[bytes](packets.try_send, 4 * REQUESTS_MAX + FRAMES_MAX)
+        self.tunnels = ProcessTunnels(lambda frame, data: outbox.put(encode(frame), [data]))
         self.in_flight: dict[int, InferenceRequest] = {}
         self.open = 0  # requests and background tasks, as the process last reported
         self._waiting = self._bytes = 0  # of the steps whose response has not begun
@@ -48,6 +51,8 @@ class WebSteps:
     def gather_s(self) -> float:
         """How long responses may lie unread, while the process works off half of its backlog.
         Waking for each costs more CPU time, which the app then lacks."""
+        if self.tunnels.receivers:
+            return 0.0
         seconds = self._request_s * ((self._waiting - 1) // 2)
         return min(seconds, GATHER_MAX_S) if seconds >= GATHER_MIN_S and self._request_s < GATHER_MAX_S else 0.0
 

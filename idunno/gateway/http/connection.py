@@ -7,51 +7,30 @@
 # Rule 4: a head (request line and headers) that is byte for byte in the cache is not parsed again.
 #         Most clients repeat theirs for hours, and parsing is a fifth of a small request's work.
 # Rule 5: a refused request gets its response before the connection closes; its body is discarded.
+# Rule 6: a web app's large upload is in flight while it is incoming, so its response may be early.
 from __future__ import annotations
 
 import asyncio
 import logging
-import re
 import socket
 import struct
 from collections import deque
 from contextlib import suppress
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 import httptools
 
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, InternalError, InvalidArgument, TooLarge
-from idunno.gateway.http import config, cors
-from idunno.gateway.http.errors import HeadTooLarge, TooSlow
-from idunno.gateway.http.request import JSON, PUBLIC_HOST, REASONS, Handler, Request, Siblings
+from idunno.gateway.http import config, cors, heads
+from idunno.gateway.http.errors import TooSlow
+from idunno.gateway.http.heads import FOR_APP, HEAD_END, HTTP_1_0
+from idunno.gateway.http.request import JSON, PUBLIC_HOST, REASONS, Handler, Request
 from idunno.gateway.http.site import Site
 from idunno.gateway.http.uploads import BUFFER_BYTES, Upload
 
 log: Final = logging.getLogger(__name__)
 
-HEADS_KEPT: Final = 1000
-HEAD_BYTES_KEPT: Final = 1024
-_HEAD_END: Final = b"\r\n\r\n"
-_CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length:[^\r]*", re.IGNORECASE)
-_absolute: Final = re.compile(rb"https?://([^/?]+)/?(.*)", re.IGNORECASE).fullmatch
-HTTP_1_0: Final = b":1.0"
-"""Marks the headers of a client that knows no chunked responses. No real header has this name."""
-DECLINED_UPGRADE: Final = b"idunno-declined-upgrade"
-"""The name under which a handler gets the header Upgrade."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
-
-
-class Head(NamedTuple):
-    """A parsed request line and headers."""
-
-    method: bytes
-    target: bytes
-    headers: dict[bytes, bytes]
-    handler: Handler
-    body_size: int
-    siblings: Siblings
-
-
 _NO_ADDRESS: Final[tuple[str, int]] = "", 0
 
 
@@ -68,7 +47,7 @@ class Connection(asyncio.Protocol):
         self._body_parts: list[bytes] = []  # of the incoming body, after its first part
         self._body_bytes = 0  # of the incoming request
         self._check_head_size = False
-        self._fed_bytes = 0  # of the incoming request, after its first read
+        self._fed_bytes = 0  # of the incoming request, after its first read; of an upload, after its last part
         self._since = site.now  # when the incoming request began, or the connection became idle
         self._is_reading = True
         self._waits_for_room = False
@@ -97,13 +76,11 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         site = self.site
-        site.connections.discard(self)
-        if site.is_stopping and not site.connections:
-            site.drained.set()
+        site.remove(self)
         self._is_closing = True
-        abandoned, self._in_flight = self._in_flight, deque()
         if self._incoming is not None:
-            abandoned.append(self._take_incoming())
+            self._cut_off_incoming()
+        abandoned, self._in_flight = self._in_flight, deque()
         self._body_parts, self._last_parsed, self._prefix_sent, self._streaming = [], None, None, None
         self._deferred.clear()
         del self._parser  # it holds this connection, which only the collector would free
@@ -130,7 +107,8 @@ class Connection(asyncio.Protocol):
                 self._parser.feed_data(data)
                 break
             except httptools.HttpParserUpgrade as upgrade:
-                data = self._without_upgrade() + data[upgrade.args[0] :]
+                request, self._incoming = self._incoming, None
+                data = (heads.without_upgrade(request) if request else b"") + data[upgrade.args[0] :]
             except httptools.HttpParserCallbackError as error:
                 log.exception("a request made the server fail", exc_info=error.__context__ or error)
                 return self._fail(InternalError("internal error in idunno: see the node's log"))
@@ -142,9 +120,11 @@ class Connection(asyncio.Protocol):
         parsed, self._last_parsed = self._last_parsed, None  # or an idle connection would keep its last body
         if self._incoming is None:
             if parsed is not None and not self._is_closing and not self._fed_bytes:
-                self._cache_head(parsed, data)
-        elif self._fed_bytes > config.HEAD_BYTES_MAX + 10 * self._body_bytes:
-            self._fail(_head_too_large())  # a line that has not ended yet is in the parser, which has no limits
+                heads.cache(parsed, data)
+        elif self._fed_bytes > config.HEAD_BYTES_MAX + (
+            BUFFER_BYTES if self._incoming.upload else 10 * self._body_bytes
+        ):
+            self._fail(heads.too_large())  # a line that has not ended yet is in the parser, which has no limits
 
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: True keeps the connection for that."""
@@ -212,24 +192,22 @@ class Connection(asyncio.Protocol):
         if self._incoming is None:
             return None
         request = self._incoming
-        if self._check_head_size and _head_size(request) > config.HEAD_BYTES_MAX:
-            return self._fail(_head_too_large())
+        if self._check_head_size and heads.size_of(request) > config.HEAD_BYTES_MAX:
+            return self._fail(heads.too_large())
         if b"host" not in request.headers and self._parser.get_http_version() == "1.1":
             return self._fail(InvalidArgument("the request has no Host header"))
         request.method = self._parser.get_method()
         headers = request.headers
         if b"upgrade" in headers and self._parser.should_upgrade():
-            return None  # see _without_upgrade
-        if not request.target.startswith(b"/") and (url := _absolute(request.target)):  # RFC 9112, 3.2.2
-            headers[b"host"], request.target = url[1], b"/" + url[2]
-            if request.lines:
-                request.lines = [(b"host", url[1]), *(line for line in request.lines if line[0] != b"host")]
+            return None  # see heads.without_upgrade
+        if not request.target.startswith(b"/"):
+            heads.split_absolute_target(request)
         if self._parser.get_http_version() == "1.0":
             headers[HTTP_1_0] = b""
         size = int(headers.get(b"content-length", 0))
-        is_upload = (size > BUFFER_BYTES or b"transfer-encoding" in headers) and self._is_upload(request)
+        is_upload = (size > BUFFER_BYTES or b"transfer-encoding" in headers) and self.site.takes_upload(request)
         if size > config.BODY_BYTES_MAX and not is_upload:
-            return self._fail(_body_too_large())
+            return self._on_large_head(request)
         try:
             request.handler = self.site.router(request)
             self._last_parsed = None if is_upload else request
@@ -255,11 +233,26 @@ class Connection(asyncio.Protocol):
             self._send_continue()
         return None
 
-    def _is_upload(self, request: Request) -> bool:
-        path = request.target.partition(b"?")[0].rstrip(b"/")
-        if request.method != b"POST" or path != self.site.upload_path or b"content-encoding" in request.headers:
-            return False
-        return not self.site.is_app_host(request.headers.get(b"host", b""))
+    def _on_large_head(self, request: Request) -> None:
+        try:
+            request.handler = self.site.router(request)
+        except IdunnoError as error:
+            return self._fail(error if FOR_APP in request.headers else _body_too_large())
+        self._owes_continue = request.headers.get(b"expect", b"").lower() == b"100-continue"
+        self._on_large_body(request)
+        return self._send_continue() if self._owes_continue else None
+
+    def _on_large_body(self, request: Request) -> None:
+        """The body is too large to buffer. Only a web app's handler may take it as it arrives."""
+        if FOR_APP not in request.headers or request.handler is None:
+            return self._fail(_body_too_large())
+        request.upload = Upload(self._on_upload_full)
+        for part in (request.body, *self._body_parts):
+            request.upload.add(part)
+        request.body, self._body_parts, self._last_parsed, self._fed_bytes = b"", [], None, 0
+        self.hold(request, BUFFER_BYTES)
+        self._in_flight.append(request)
+        return request.handle(request.handler)
 
     def on_body(self, part: bytes) -> None:
         request = self._incoming
@@ -267,6 +260,7 @@ class Connection(asyncio.Protocol):
             return
         if request.upload is not None:
             self._body_bytes += len(part)
+            self._fed_bytes = 0
             request.upload.add(part)
             return
         if request.body:
@@ -279,7 +273,7 @@ class Connection(asyncio.Protocol):
             memory.add(self._body_bytes - request.size)
             request.size = self._body_bytes
             if self._body_bytes > config.BODY_BYTES_MAX:
-                self._fail(_body_too_large())
+                self._on_large_body(request)
             elif memory.is_full or (request.size > config.PUBLIC_SMALL_BYTES and self._crowds_out_others(request)):
                 self._fail(Exhausted("too many request bytes are in flight: try again later"))
 
@@ -302,7 +296,7 @@ class Connection(asyncio.Protocol):
             return self._dispatch(request, request.handler)
         request.upload.end(is_complete=True)
         self._on_upload_full(False)
-        return self._dispatch(request, lambda request: None)
+        return None if request in self._in_flight else self._dispatch(request, lambda request: None)
 
     def _dispatch(self, request: Request, handler: Handler) -> None:
         if self.site.is_unready:
@@ -317,7 +311,7 @@ class Connection(asyncio.Protocol):
     def _handle_cached(self, data: bytes) -> bool:
         """Handle `data` if it is one whole request with a cached head. Returns whether it was."""
         site, in_flight = self.site, len(self._in_flight)
-        raw, end, body = data.partition(_HEAD_END)
+        raw, end, body = data.partition(HEAD_END)
         head = site.heads.get(raw)
         if head is None or not end or len(body) != head.body_size or in_flight >= config.IN_FLIGHT_MAX:
             return False
@@ -330,29 +324,6 @@ class Connection(asyncio.Protocol):
             request.siblings, handler = siblings, siblings.handler or handler
         self._dispatch(request, handler)
         return True
-
-    def _cache_head(self, request: Request, data: bytes) -> None:
-        """Keep the head of `request`, if `data` was nothing but this request."""
-        headers = request.headers
-        size, end = int(headers.get(b"content-length", 0)), data.find(_HEAD_END) + len(_HEAD_END)
-        if end + size != len(data) or end > HEAD_BYTES_KEPT or b"expect" in headers or request.handler is None:
-            return
-        site, raw = self.site, data[: end - len(_HEAD_END)]
-        if len(site.heads) >= HEADS_KEPT:
-            site.forget_heads()
-        siblings = site.siblings.setdefault(_CONTENT_LENGTH.sub(b"", raw), Siblings())
-        site.heads[raw] = Head(request.method, request.target, headers, request.handler, size, siblings)
-
-    def _without_upgrade(self) -> bytes:
-        """The head of a request that offers another protocol, as if it did not. Java's and other
-        clients offer HTTP/2 with every request, and the parser takes what follows for that."""
-        request, self._incoming = self._incoming, None
-        if request is None:
-            return b""
-        lines = [b"%b %b HTTP/1.1" % (request.method, request.target)]
-        for name, value in request.lines or request.headers.items():
-            lines.append(b"%b: %b" % (DECLINED_UPGRADE if name == b"upgrade" else name, value))
-        return b"\r\n".join(lines) + b"\r\n\r\n"
 
     # -- responses ---------------------------------------------------------------------------------
 
@@ -412,7 +383,7 @@ class Connection(asyncio.Protocol):
             self._is_closing = True
         if self.site.origins:
             head += cors.response_headers(self.site.origins, request.headers)
-        if self._is_closing and len(self._in_flight) == 1:
+        if (self._is_closing and len(self._in_flight) == 1) or request is self._incoming:
             head += b"connection: close\r\n"
         elif HTTP_1_0 in request.headers:
             head += b"connection: keep-alive\r\n"
@@ -427,11 +398,24 @@ class Connection(asyncio.Protocol):
         return self._unsent_bytes is None
 
     def end_stream(self, request: Request) -> None:
+        if request is self._incoming:
+            self._stop_reading()
         if not request.is_over:
             is_chunked = self._is_chunked and request.method != b"HEAD"
             request.on_disconnect, request.on_drain, request.response = None, None, b"0\r\n\r\n" if is_chunked else b""
             self._streaming = self._prefix_sent = None
             self._flush()
+
+    def hand_over(self, protocol: asyncio.BaseProtocol, head: bytes) -> None:
+        """Send the head of a 101, and give the transport away. Raises DecodeError."""
+        is_busy = self._incoming is not None or len(self._in_flight) != 1 or self._unsent_bytes is not None
+        if is_busy or self._is_closing or self._transport.is_closing():
+            raise DecodeError("the handshake was not alone on its connection: send nothing more until its response")
+        self._in_flight[0].response = b""
+        self._transport.set_protocol(protocol)
+        protocol.connection_made(self._transport)
+        self._transport.write(head)
+        self.connection_lost(None)
 
     def hold(self, request: Request, size: int) -> None:
         """Count more bytes for a request, until its response is sent."""
@@ -462,22 +446,27 @@ class Connection(asyncio.Protocol):
 
     def _fail(self, error: IdunnoError) -> None:
         """Refuse the incoming request, and accept no others."""
-        self._stop_reading().refuse(error)
+        request = self._stop_reading()
+        if FOR_APP in request.headers and request.on_disconnect is not None:  # rule 6
+            request.on_disconnect()
+        self._deferred.pop(request, None)
+        return request.break_stream() if request is self._streaming else request.refuse(error)
 
-    def _take_incoming(self) -> Request:
-        """The incoming request, whose body will never be complete."""
+    def _cut_off_incoming(self) -> Request:
+        """The incoming request, whose body will never be complete, becomes the last in flight."""
         request, self._incoming = self._incoming or Request(self), None
         if request.upload is not None:
             request.upload.end(is_complete=False)
+        if request not in self._in_flight:
+            self._in_flight.append(request)
         return request
 
     def _stop_reading(self) -> Request:
         """Discard whatever else arrives. Returns the incoming request, which is the last one."""
-        request = self._take_incoming()
+        request = self._cut_off_incoming()
         self._body_parts = []
         self._waits_for_room = self._owes_continue = False
         self._is_closing = self._has_unread = True
-        self._in_flight.append(request)
         self._update_reading()
         return request
 
@@ -489,7 +478,8 @@ class Connection(asyncio.Protocol):
 
     def _send_continue(self) -> None:
         """Send 100 Continue when it is this request's turn."""
-        if not self._in_flight and not self._waits_for_room and self._incoming is not None:
+        is_first = not self._in_flight or self._in_flight[0] is self._incoming
+        if is_first and not self._waits_for_room and self._incoming is not None:
             self._owes_continue = False
             self._transport.write(CONTINUE)
 
@@ -566,14 +556,6 @@ class Connection(asyncio.Protocol):
                 self._fail(TooSlow(f"the request did not arrive within {allowed:.0f} s"))
         elif not self._in_flight and waited > (config.LINGER_S if self._is_closing else config.IDLE_S):
             self._transport.close()
-
-
-def _head_size(request: Request) -> int:
-    return len(request.target) + sum(len(name) + len(value) for name, value in request.headers.items())
-
-
-def _head_too_large() -> HeadTooLarge:
-    return HeadTooLarge(f"the request line and headers exceed {config.HEAD_BYTES_MAX} bytes")
 
 
 def _body_too_large() -> TooLarge:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Final, TypeAlias
 
 from idunno.base.errors import Cancelled, InvalidArgument
-from idunno.gateway.http.connection import HTTP_1_0
+from idunno.gateway.http.heads import HTTP_1_0
 from idunno.gateway.http.request import Request
 
 PIECE_BYTES: Final = 128 * 1024

@@ -2,8 +2,8 @@
 #
 # Rule 1: Host must be an IP address or a known name. Otherwise a page whose name was pointed at
 #         this machine could read responses as its own.
-# Rule 2: a browser names the page that sends a POST, and only this server's pages and those of
-#         `origins` are allowed (cors.py). Programs name none, and are allowed.
+# Rule 2: a browser names the page that sends a POST or opens a WebSocket, and only this server's
+#         pages and those of `origins` are allowed (cors.py). Programs name none, and are allowed.
 from __future__ import annotations
 
 import re
@@ -12,6 +12,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from idunno.base.errors import PermissionDenied
+from idunno.gateway.http.heads import is_handshake
 from idunno.gateway.http.request import Request
 
 _host: Final = re.compile(r"(\[[0-9a-f:.]+\]|[\w.-]+)(:\d*)?").fullmatch
@@ -39,7 +40,8 @@ class Guard:
 
     def check_origin(self, request: Request) -> None:
         """Raises PermissionDenied."""
-        if request.method not in (b"GET", b"HEAD") and request.headers.get(b"origin") not in self._origins:
+        is_read = request.method in (b"GET", b"HEAD") and not is_handshake(request)
+        if not is_read and request.headers.get(b"origin") not in self._origins:
             check_page(request.headers, "this server: `http_origins` in node.toml names those that may")
 
 

@@ -69,7 +69,7 @@ class Request:
         self.lines: list[tuple[bytes, bytes]] | None = None  # the headers one by one, if a name is repeated
         self.method = b""
         self.body = b""
-        self.upload: Upload | None = None  # instead of `body`: see Site.upload_path
+        self.upload: Upload | None = None  # instead of `body`: see Site.upload_path and heads.FOR_APP
         self.handler: Handler | None = None
         self.on_disconnect: Callable[[], object] | None = None  # called if the client leaves before the response
         self.on_drain: Callable[[], object] | None = None  # called when a streamed response may go on

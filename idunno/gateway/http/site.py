@@ -12,7 +12,8 @@ from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import JSON, Request, Router, Siblings, refusal
 
 if TYPE_CHECKING:
-    from idunno.gateway.http.connection import Connection, Head
+    from idunno.gateway.http.connection import Connection
+    from idunno.gateway.http.heads import Head
 
 
 class Site:
@@ -22,6 +23,7 @@ class Site:
         self.router, self.memory, self.clock = router, memory, clock
         self.connections: set[Connection] = set()
         self.connections_max = 0
+        self.sockets = 0  # the connections that have become WebSockets
         self.errors = Counter[int]()  # responses, by their status
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
         # A prefix of paths with errors of their own, which have further headers.
@@ -39,6 +41,18 @@ class Site:
         self.is_stopping = False  # no connection is accepted any more
         self.drained = asyncio.Event()  # set when a stopping server has no connection left
         self.set_time(0.0, "")
+
+    def remove(self, connection: Connection) -> None:
+        self.connections.discard(connection)
+        if self.is_stopping and not self.connections:
+            self.drained.set()
+
+    def takes_upload(self, request: Request) -> bool:
+        """Whether the request is for `upload_path`."""
+        path = request.target.partition(b"?")[0].rstrip(b"/")
+        if request.method != b"POST" or path != self.upload_path or b"content-encoding" in request.headers:
+            return False
+        return not self.is_app_host(request.headers.get(b"host", b""))
 
     def forget_heads(self) -> None:
         """Route the next requests again, also on open connections."""

@@ -51,6 +51,7 @@ from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
 from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
+from idunno.ipc.tunnels import Tunnels
 from idunno.scheduler.state.printed_lines import redact_with_hint, without_lines
 
 log = logging.getLogger("idunno.gateway")
@@ -85,7 +86,7 @@ class Dispatcher:
         self._meter, self._demand_due = Meter(), 0.0
         self._refusal: IdunnoError | None = None  # of all further requests
         self.run_in_steps: Callable[[InferenceRequest], None]
-        self.inbound = InboundPeers(self.submit)
+        self.inbound = InboundPeers(self.submit, self._tunnels_of)
         self.outbound = OutboundPeers(link.fetch_invitation, self._on_replicas_changed, link.rng)
 
     # -- called by the service ---------------------------------------------------------------------
@@ -129,6 +130,13 @@ class Dispatcher:
 
     def cancel(self, request: InferenceRequest) -> None:
         request.finished = True
+
+    async def tunnels_to(self, pin: Pin) -> Tunnels:
+        if pin.node is not None and pin.node != self.node:
+            return (await self.outbound.wait_for_link(pin.node, self.clock)).tunnels
+        if (tunnels := self._tunnels_of(pin.process)) is None:
+            raise AppLost("the app's process has ended: see `idunno status`")
+        return tunnels
 
     def forget_poison(self, model: str) -> None:
         self._poison = {key: found for key, found in self._poison.items() if found[2] != model}
@@ -174,6 +182,12 @@ class Dispatcher:
         self._announce_processes()
         self.on_idle(channel)
 
+    def drain(self) -> None:
+        """This gateway ends soon."""
+        self.inbound.drain()
+        for channel in self._local_channels():
+            channel.web.tunnels.drain()
+
     def drain_channel(self, number: int) -> None:
         """Send nothing more on this channel, and notify the node once it has drained."""
         channel = next((pool.channels[number] for pool in self._pools.values() if number in pool.channels), None)
@@ -181,6 +195,7 @@ class Dispatcher:
             self._remove_from_pool(channel)
             self._draining[number] = channel
             if channel.has_streams:
+                channel.web.tunnels.drain()
                 self._link.report_open_streams(number)
                 self._sweep_soon()
             if not channel.in_flight:
@@ -211,8 +226,7 @@ class Dispatcher:
     def close(self) -> None:
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
-        channels = [channel for pool in self._pools.values() for channel in pool.channels.values()]
-        for channel in (*self._draining.values(), *channels):
+        for channel in self._local_channels():
             self._close(channel)
         self._pools.clear()
         self._draining.clear()
@@ -318,8 +332,14 @@ class Dispatcher:
 
     def _web_steps(self) -> list[InferenceRequest]:
         """Those in flight to processes of this node."""
-        channels = [channel for pool in self._pools.values() for channel in pool.channels.values()]
-        return [step for channel in (*self._draining.values(), *channels) for step in channel.web.in_flight.values()]
+        return [step for channel in self._local_channels() for step in channel.web.in_flight.values()]
+
+    def _local_channels(self) -> list[LocalChannel]:
+        serving = [channel for pool in self._pools.values() for channel in pool.channels.values()]
+        return [*self._draining.values(), *serving]
+
+    def _tunnels_of(self, process: int) -> Tunnels | None:
+        return next((channel.web.tunnels for channel in self._local_channels() if channel.number == process), None)
 
     def _pool_for(self, request: InferenceRequest) -> ReplicaPool:
         """The pool that queues the request. Raises NotFound, NotReady."""

@@ -7,6 +7,8 @@
 #         rollout's rule it fails from 400 on, as a row that a model rejects.
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 
 from idunno.base.errors import IdunnoError, ModelFailed
@@ -14,12 +16,13 @@ from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
 from idunno.gateway.inference.core.health import RAISES, UNAVAILABLE, WHOLE_APP
 from idunno.gateway.inference.core.history import Target
-from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, Pin
 from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.core.web_calls import WebResponse as WebResponse
 from idunno.gateway.inference.service import ClientRequest
 from idunno.models.hosted.routes import ROWS, Route, RouteNames
 from idunno.models.hosted.web import WEB, Headers, WebRequest, is_declared, is_row, output_of
+from idunno.models.signature import Signature
 from idunno.scheduler.api.applications import VariantStats
 
 
@@ -27,6 +30,10 @@ def _route_names(route: ModelRoute) -> RouteNames:
     signatures = [one.signature for one in (route, *route.others) if one.signature is not None]
     words = [word for one in signatures for word in one.path_words]
     return RouteNames(words, signatures[0].route if signatures else "")
+
+
+def _can_serve(head: WebRequest, signature: Signature) -> bool:
+    return signature.has_container if head.tunnel else signature.kind == WEB
 
 
 class WebClientRequest(ClientRequest):
@@ -49,6 +56,9 @@ class WebClientRequest(ClientRequest):
     def send_head(self, status: int, headers: Headers) -> None:
         raise NotImplementedError
 
+    def on_pinned(self, call: WebCall, pin: Pin) -> None:
+        """For a request with a tunnel: this process has its call."""
+
     def target(self) -> Target:
         return self._web_head.method, self._web_head.path
 
@@ -63,9 +73,11 @@ class WebClientRequest(ClientRequest):
     def submit(self, head: WebRequest) -> None:
         """The outcome may come before this returns."""
         if (rollout := self.endpoint.plan) is not None:
-            self.version = self.service.applications.next_version(rollout, lambda one: one.kind == WEB)
+            self.version = self.service.applications.next_version(rollout, partial(_can_serve, head))
         self._web_head, self._is_unserved = head, False
         self.operation = call = WebCall(self.service.calls, self, head, self._begin)
+        if head.tunnel:
+            call.on_pinned = self.on_pinned
         call.start()
 
     def done(self, outputs: Outputs) -> None:

@@ -13,7 +13,7 @@ from idunno.base.text import one_line
 from idunno.models.builds.build import Build
 from idunno.models.images.config import RunConfig
 from idunno.models.projects.commands import commands_of, file_of
-from idunno.models.projects.differences import DIFFERENCES_MAX, WEBSOCKET
+from idunno.models.projects.differences import DIFFERENCES_MAX
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts import servers
 from idunno.models.starts.recipes import Recipe
@@ -65,8 +65,10 @@ class ContainerStart:
     def session_framework(self) -> str:
         """The name of a framework that keeps its users' sessions in one process, or ""."""
         programs = {posixpath.basename(word) for step in self._steps() for word in step.words[:3]}
+        is_written = self._build is not None and self._build.written is not None
+        own = () if is_written else self.variables  # ours are set for any package that is installed
         for name in _KEEPS_SESSIONS:
-            if name in programs or any(one.startswith(f"{name.upper()}_SERVER_") for one in self.variables):
+            if name in programs or any(one.startswith(f"{name.upper()}_SERVER_") for one in own):
                 return name.title()
         return "Gradio" if any(_IMPORTS_GRADIO.search(text) for _, text in self._modules()) else ""
 
@@ -78,8 +80,6 @@ class ContainerStart:
             found += self._build.project.warnings
         if self._build is not None and self._build.written is not None:
             found += self._build.written.warnings
-        if not any("WebSocket" in line for line in found):
-            found += self._of_websockets()
         found = list(dict.fromkeys(map(one_line, found)))
         if (more := len(found) - DIFFERENCES_MAX) > 0:
             found[DIFFERENCES_MAX:] = [f"{more:,} more declarations of the project are not applied"]
@@ -136,13 +136,6 @@ class ContainerStart:
             yield f"{source}: the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
         yield from (_unmounted(source, volume) for volume in service.volumes)
         yield from (f"{source}: the service {name} is not started" for name in service.companions)
-
-    def _of_websockets(self) -> Iterator[str]:
-        if self.session_framework() == "Streamlit":
-            yield "Streamlit's page does not work, because a WebSocket request gets 501"
-        for name, text in self._modules():
-            if WEBSOCKET.search(text):
-                yield f"{name}: its WebSocket routes are not served: such a request gets 501"
 
 
 def expected_config(build: Build | None) -> RunConfig:

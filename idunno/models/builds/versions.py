@@ -44,6 +44,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         port=options.port,
         exposed=tuple(sorted(filter(None, map(_tcp_port, config.exposed_ports or ())))),
         port_variable=_tcp_port(start.variables.get("PORT", "")),
+        framework=start.session_framework(),
         flags=recorded_flags(plan),
         fingerprint=fingerprint,
     )
@@ -51,7 +52,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says
         container = replace(container, port=container.port or old.container.port)
         if not options.command:
-            container = replace(container, command=old.container.command)
+            container = replace(container, command=old.container.command, framework=old.container.framework)
             workers, differences = old.workers, (old.start or Start()).differences
     if image is not None and not (start.command or container.command):
         raise InvalidArgument(
@@ -67,7 +68,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     )
     entry = {"entry": "", "api": "", "runtime": WEB, "launch": msgspec.to_builtins(launch, order="sorted")}
     env_file = _unused_env_file(build, options) if build else None
-    framework = start.session_framework()
+    framework = container.framework
     return FoundModel(
         WEB,
         [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],

@@ -7,7 +7,7 @@ import zlib
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 from urllib.parse import quote
 
 import msgspec
@@ -41,6 +41,7 @@ class WebRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     client: tuple[str, int] | None = None
     server: tuple[str, int] | None = None
     http_version: str = "1.1"
+    tunnel: Literal["", "socket", "upload"] = ""  # a WebSocket's handshake, or a body that streams
 
 
 @lru_cache(maxsize=1_024)
@@ -50,7 +51,10 @@ def path_and_query(route: str) -> tuple[bytes, bytes]:
 
 
 def is_declared(request: WebRequest, route: str) -> bool:
-    """Whether the request is for `route`, which is free of effects. "": the app has none."""
+    """Whether the request is for `route`, which is free of effects. "": the app has none.
+    A body that streams cannot be sent again, so it never counts."""
+    if request.tunnel:
+        return False
     path, query = path_and_query(route)
     return bool(route) and request.method == "POST" and request.path == path and query in (b"", request.query)
 

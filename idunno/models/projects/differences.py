@@ -34,7 +34,7 @@ _OF_THE_IMAGE: Final = re.compile(
 """The variables that change no response, or that idunno has read as a part of the command."""
 _NAMES_INDEX: Final = re.compile(r"(PIP|UV)_\w*(INDEX|INDEX_URL|FIND_LINKS)|PIPENV_PYPI_MIRROR")
 _PLAIN_BASE: Final = re.compile(r"(.*/)?(python\d*|uv|uvicorn-gunicorn[\w-]*|custom)([:@].*)?|")
-WEBSOCKET: Final = re.compile(
+_WEBSOCKET: Final = re.compile(
     r"(?m)^[^#\n]*?(@[\w.]*websocket\w*\(|@sock\w*\.route\(|WebSocketRoute\(|add_\w*websocket\w*\(|SocketIO\("
     r"""|socketio\.\w*Server\(|["']websocket["']\s*:\s*[A-Z]).*"""
 )
@@ -192,7 +192,7 @@ def _of_other_files(declared: Declarations) -> Iterator[Difference]:
 
 
 def _of_code(name: str, text: str, choice: Choice, given: Given) -> Iterator[Difference]:
-    for found in WEBSOCKET.finditer(text):
+    for found in _WEBSOCKET.finditer(text):
         yield _plain(f"{name}: `{found[0].strip()}` is not served: a WebSocket request gets 501")
     if patch := re.search(r"\b(monkey\.patch_all|eventlet\.monkey_patch)\(", text):
         yield _plain(f"{name}: `{patch[1]}()` does nothing, because idunno needs real threads")

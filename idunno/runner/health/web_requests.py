@@ -34,7 +34,7 @@ class WebWatch:
         self._probing: asyncio.Task[None] | None = None
 
     def saw(self, request: WebRequest, body: bytes, status: int, began_s: float) -> None:
-        if not status or 400 <= status < 500:
+        if not status or 400 <= status < 500 or request.tunnel == "upload":  # its body is unknown
             return
         route = ROWS if is_declared(request, self._declared) else self._names.of(request, exists=True)
         if status >= 500:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from idunno.models.hosted.web import WebRequest
 
@@ -16,6 +16,9 @@ Message: TypeAlias = Mapping[str, Any]
 """An event of ASGI."""
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
 Send: TypeAlias = Callable[[Message], Awaitable[None]]
+UPGRADE: Final = "idunno.upgrade"
+"""The type of the event by which a container accepts a WebSocket. It has the `headers` of the 101,
+the connected `socket`, and the bytes `received` after them."""
 
 
 class WebApp(Protocol):
@@ -34,8 +37,8 @@ class WebApp(Protocol):
         """Call it in `loop`, with the context variables that the app's start has set."""
 
     async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
-        """Run one request, in `loop`. `receive` gives the whole body at once, and `send` does
-        nothing after a disconnect.
+        """Run one request, in `loop`. `receive` gives the whole body at once, unless it is a
+        container's upload. `send` does nothing after a disconnect.
 
         An exception of the app is printed. Before its response has begun, it becomes a 500. In the
         middle of one, it raises ModelFailed, as does a container that sends no valid response."""

@@ -4,7 +4,7 @@ Rule 1: a step waits for the next event of its call, while other steps are serve
 Rule 2: a handler that times out is cancelled alone. The agent kills the process only if the loop is
         blocked, or HUNG_MAX handlers, or one for each thread, time out while no other responds.
 Rule 3: batches of rows wait for the loop, so they are passed on to the runner's thread.
-Rule 4: the app's busy threads count as an open request, so that a drain waits for them.
+Rule 4: the app's busy threads and WebSockets count as an open request, so a drain waits for them.
 """
 
 from __future__ import annotations
@@ -26,10 +26,20 @@ import numpy as np
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
-from idunno.ipc.inference import BatchResponse, CallLoad, Refusal, WebEvent, WebStep, decode_request, encode
+from idunno.ipc.inference import (
+    BatchResponse,
+    CallLoad,
+    Refusal,
+    TunnelFrame,
+    WebEvent,
+    WebStep,
+    decode_for_web_app,
+    encode,
+)
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets
-from idunno.models.hosted.web import REQUESTS_MAX, Headers, is_declared, is_row, output_of
+from idunno.ipc.tunnels import FRAMES_MAX
+from idunno.models.hosted.web import REQUESTS_MAX, Headers, WebRequest, is_declared, is_row, output_of
 from idunno.models.signature import call_timeout_s
 from idunno.models.timeouts import how_to_raise
 from idunno.runner.health.streaks import Streaks
@@ -38,6 +48,7 @@ from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
 from idunno.runner.web.app_threads import AppThreads
 from idunno.runner.web.call import AppCall
+from idunno.runner.web.tunnels import AppTunnels
 
 TICK_S: Final = 0.1
 """An opening waits one or two ticks. Only its response tells a gateway where to cancel the call."""
@@ -59,7 +70,8 @@ class WebServer:
     ) -> None:
         self._app, self._loop, self._packets, self._activity, self._context = app, app.loop, packets, activity, context
         self._timeout_s = call_timeout_s(context.signature)
-        self._outbox: Outbox[bytes] = Outbox(packets.try_send, 4 * REQUESTS_MAX)
+        self._outbox: Outbox[bytes] = Outbox(packets.try_send, 4 * REQUESTS_MAX + FRAMES_MAX)
+        self._tunnels = AppTunnels(self._send_frame, self._timeout_s)
         self._calls: dict[int, AppCall] = {}  # those that a gateway may poll
         self._running: set[AppCall] = set()  # also after their responses, for background tasks
         self._batches: deque[Packet] = deque()  # at most one of each gateway that the node has started
@@ -98,8 +110,10 @@ class WebServer:
             for _ in range(READS_MAX):
                 if (packet := self._packets.receive()) is None:
                     return
-                if type(step := decode_request(packet.head)) is WebStep:
+                if type(step := decode_for_web_app(packet.head)) is WebStep:
                     self._on_step(step, bytes(packet.data))
+                elif type(step) is TunnelFrame:
+                    self._tunnels.deliver(step, bytes(packet.data))
                 else:
                     self._batches.append(Packet(packet.head, memoryview(bytes(packet.data))))
                     os.write(self._wake, b".")
@@ -114,10 +128,10 @@ class WebServer:
         if (call := self._calls.get(step.stream)) is None:
             if step.request is None:
                 return self._refuse(step, ModelFailed("the app's process has dropped this request"))
-            if max(len(self._running), len(self._calls)) >= REQUESTS_MAX:
-                return self._refuse(step, Exhausted(f"the app has {REQUESTS_MAX} open requests: try again later"))
-            declared = is_declared(step.request, self._context.signature.route)
-            call = self._calls[step.stream] = AppCall(step.stream, step.request, body, declared, self._on_progress)
+            try:
+                call = self._calls[step.stream] = self._new_call(step.stream, step.request, body)
+            except IdunnoError as error:
+                return self._refuse(step, error)
             call.task = self._loop.create_task(self._run(call, step.id, now_s))
             self._running.add(call)
         if call.step is not None:  # it was lost with a link, or the client has gone
@@ -131,6 +145,17 @@ class WebServer:
             self._close(call)
             return self._respond(step.id)
         return self._answer_if_ready(call)
+
+    def _new_call(self, number: int, request: WebRequest, body: bytes) -> AppCall:
+        """Raises Exhausted, ModelFailed."""
+        if max(len(self._running), len(self._calls)) >= REQUESTS_MAX:
+            raise Exhausted(f"the app has {REQUESTS_MAX} open requests: try again later")
+        if not request.tunnel:
+            declared = is_declared(request, self._context.signature.route)
+            return AppCall(number, request, body, declared, self._on_progress)
+        if self._app.is_in_process:  # it has just replaced a version with a container
+            raise ModelFailed("this version takes no WebSockets or large uploads: deploy it with `--container`")
+        return self._tunnels.new_call(number, request, self._on_progress)
 
     async def _run(self, call: AppCall, step: int, opened_s: float) -> None:
         now_s = time.monotonic()
@@ -180,6 +205,9 @@ class WebServer:
         response = BatchResponse(step, [], 0.0, open_streams=still_open, web=event, **fields)
         self._outbox.put(encode(response), [data])
 
+    def _send_frame(self, frame: TunnelFrame, data: bytes) -> None:
+        self._respond(0, data=data, frame=frame)
+
     def _refuse(self, step: WebStep, error: IdunnoError) -> None:
         self._respond(step.id, refused=[Refusal(0, error.code, str(error))])
 
@@ -204,9 +232,10 @@ class WebServer:
                 self._close(call)
             self._answer_if_ready(call, is_due=True)
         busy_s = min(cpu_s - self._cpu_s, now_s - self._tick_s)  # waiting for a database is no load
-        has_requests = bool(self._calls or self._running)
+        has_tunnels = any(self._tunnels.counts.values())
+        has_requests = bool(self._calls or self._running) or has_tunnels
         self._is_ticking = has_requests or self._threads.are_busy(now_s)
-        self._respond(0, calls=CallLoad(self._ended_s[:REQUESTS_MAX], busy_s, 0.0))
+        self._respond(0, calls=CallLoad(self._ended_s[:REQUESTS_MAX], busy_s, 0.0), has_tunnels=has_tunnels)
         is_hung = self._hung >= min(HUNG_MAX, self._app.threads)
         alive_s = now_s - self._timeout_s if is_hung else now_s if has_requests else 0.0
         self._activity.on_web_tick(alive_s, now_s - self._tick_s, now_s)

@@ -94,6 +94,10 @@ class Keys:
             state = self._states[key.secret_hash] = old.get(key.id) or KeyState(key, now)
             state.update(key, now)
 
+    def is_valid(self, state: KeyState, now: float) -> bool:
+        """Whether a key that was found is still neither revoked nor expired."""
+        return self._states.get(state.key.secret_hash) is state and now < state.expires
+
     def find(self, text: bytes, now: float) -> KeyState | None:
         """It may have expired."""
         state = self._states.get(hash_key(text))

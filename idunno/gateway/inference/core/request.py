@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -21,6 +21,9 @@ from idunno.models import results
 from idunno.models.hosted.routes import ROWS, Route
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
+
+if TYPE_CHECKING:
+    from idunno.ipc.tunnels import Tunnels
 
 ROWS_MAX: Final = 4_096
 """The limit on rows per request. Larger inputs belong in a job (`idunno infer`)."""
@@ -364,6 +367,10 @@ class Backend(Protocol):
     def load(self, model: str) -> Load: ...
 
     def submit(self, request: InferenceRequest) -> None: ...
+
+    async def tunnels_to(self, pin: Pin) -> Tunnels:
+        """Those of the channel or link that leads to this process. Raises ModelFailed."""
+        ...
 
     def forget_poison(self, model: str) -> None:
         """Accept the requests again during which the model has crashed: they were not the cause."""

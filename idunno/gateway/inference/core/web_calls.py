@@ -4,6 +4,7 @@
 # Rule 2: once an opening may have reached an app, it is sent again only if that version has
 #         declared its route free of effects, and the client has got nothing.
 # Rule 3: the request's deadline is for the start of the response. After that, it is for each step.
+#         An upload's deadline moves with its progress, so it is checked between steps.
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from typing import Final
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed, NotFound, Unavailable
 from idunno.gateway.inference.core.calls import MISMATCH, Calls, OpenCall, Outcome
 from idunno.gateway.inference.core.request import (
+    DEADLINE_S,
     Body,
     Chunk,
     InferenceRequest,
@@ -76,6 +78,9 @@ class WebStepRequest(InferenceRequest):
 class WebCall(OpenCall):
     """`on_head` gets the first event of a response that has several."""
 
+    on_pinned: Callable[[WebCall, Pin], None] | None = None
+    """Called once it is known which process has the unfinished call."""
+
     def __init__(
         self, calls: Calls, request: InferenceRequest, head: WebRequest, on_head: Callable[[WebResponse], None]
     ) -> None:
@@ -120,6 +125,8 @@ class WebCall(OpenCall):
             if self.pin is None and (trip := step.trip) is not None:
                 self.request.trip, self.version = trip, outcome.version
                 self.pin = None if outcome.is_last else Pin(trip.worker, trip.process)
+                if self.pin is not None and self.on_pinned is not None and not self.request.finished:
+                    self.on_pinned(self, self.pin)
             self._on_event(outcome)
         elif isinstance(outcome, IdunnoError) and self._begins_again(outcome):
             self.start()
@@ -160,6 +167,11 @@ class WebCall(OpenCall):
 
     def _submit(self, step: Step) -> None:
         deadline = self.calls.clock() + self.timeout_s if self.events else self.request.deadline
+        if self.pin is not None and self.head.tunnel == "upload":
+            if deadline <= self.calls.clock():
+                self.finish(RequestTimedOut())
+                return
+            deadline = self.calls.clock() + DEADLINE_S
         self._step = WebStepRequest(self, step, deadline)
         self.calls.backend.submit(self._step)
 

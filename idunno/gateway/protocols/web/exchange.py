@@ -43,7 +43,7 @@ class Exchange(WebClientRequest):
         """`head` lacks what depends on the connection or the body."""
         request, headers, scheme = self._request, head.headers, head.scheme
         client, server = request.connection.addresses
-        if b"transfer-encoding" in request.headers:  # a WSGI app reads no body without a length
+        if b"transfer-encoding" in request.headers and not head.tunnel:  # a WSGI app reads no body without a length
             headers = [*headers, (b"content-length", b"%d" % len(request.body))]
         if client[0] in proxies:
             scheme = "https" if request.headers.get(b"x-forwarded-proto") == b"https" else scheme

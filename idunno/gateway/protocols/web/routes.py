@@ -11,20 +11,26 @@ from functools import partial
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from idunno.base.errors import InvalidArgument, NotFound, NotReady, PermissionDenied, Unauthenticated
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument, NotFound, NotReady, PermissionDenied, TooLarge, Unauthenticated
 from idunno.gateway.access.access import KEY_HINT, Access
+from idunno.gateway.access.core.keys import KeyState
 from idunno.gateway.control.messages import WEB_APP, Address
-from idunno.gateway.http.connection import DECLINED_UPGRADE, HTTP_1_0
+from idunno.gateway.http import config
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.guard import Guard
+from idunno.gateway.http.heads import FOR_APP, HTTP_1_0, is_handshake
 from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.http.request import TEXT, Handler, Request, Router
 from idunno.gateway.http.router import FOR_PREDICT, Action, HttpRoute
-from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.inference.core.request import ModelRoute
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.web.core.headers import find_credential, for_app
 from idunno.gateway.protocols.web.core.public import why_not_public
 from idunno.gateway.protocols.web.exchange import UNAVAILABLE, Exchange
+from idunno.gateway.protocols.web.tunnels import SocketExchange, UploadExchange
 from idunno.models.hosted.web import WEB, WebRequest
 from idunno.wire.calls import Role
 
@@ -51,6 +57,7 @@ class WebRouter:
 
     def __call__(self, request: Request) -> Handler:
         """Raises IdunnoError."""
+        request.headers[FOR_APP] = b""
         self._service.check_caught_up()
         path, mark, query = request.target.partition(b"#")[0].partition(b"?")
         model, root = self._model, ""
@@ -65,6 +72,8 @@ class WebRouter:
             return lambda request: request.respond(b"", 307, TEXT, location)
         version = "1.0" if HTTP_1_0 in request.headers else "1.1"
         head = WebRequest(request.method.decode(), path, query, headers, root, self._scheme, http_version=version)
+        if is_handshake(request):
+            head = replace(head, tunnel="socket")
         serve = partial(action, model=model, head=head)
         return lambda request: None if request.connection.defer(request, serve) else serve(request)
 
@@ -87,8 +96,9 @@ class WebRouter:
         except PermissionDenied:
             if self._model or request.headers.get(b"origin") != b"null":
                 raise
+            what = "open WebSockets" if is_handshake(request) else "send forms"
             raise PermissionDenied(
-                "a page below /web/ cannot send forms, because browsers do not tell it from a page of another site: "
+                f"a page below /web/ cannot {what}, because browsers do not tell it from a page of another site: "
                 f"open it at {model[:80]}.localhost on the node's machine, or give it a host name with `idunno config "
                 f"{model[:80]} --host HOST`"
             ) from None
@@ -108,16 +118,56 @@ class WebRouter:
             return wait_for_signature(request, partial(self._serve, model=model, head=head))
         if route.signature is not None and route.signature.kind != WEB:
             raise NotFound(f"{model} is not a web app: post rows to /models/{model} at idunno's own address")
+        if head.tunnel or request.upload is not None:
+            return self._serve_tunnel(request, endpoint, replace(head, tunnel=head.tunnel or "upload"))
         return Exchange(self._service, request, endpoint).forward(head, self._proxies)
+
+    def _serve_tunnel(self, request: Request, endpoint: ModelEndpoint, head: WebRequest) -> None:
+        """Raises IdunnoError."""
+        _check_container(endpoint.route, head, is_public=self._is_public)
+        if head.tunnel == "socket":
+            _check_handshake(request)
+        exchange = SocketExchange if head.tunnel == "socket" else UploadExchange
+        exchange.check_room(request)
+        check = partial(self._check_again, endpoint.route.model, request.key)
+        exchange(self._service, request, endpoint, check).forward(head, self._proxies)
+
+    def _check_again(self, model: str, key: KeyState | None) -> None:
+        """Raises IdunnoError if what has admitted a tunnel no longer holds."""
+        if self._may_close:
+            self._check_open(model)
+        if key is None:
+            return
+        if not self._access.keys.is_valid(key, self._service.clock()):
+            raise Unauthenticated(f"key {key.key.id} has expired or was revoked: {KEY_HINT}")
+        if self._needs_key and key.key.role == Role.READER.value and not key.rights.is_limited:
+            raise PermissionDenied(f"this needs the role user, but {key.key.user} has become a reader")
+
+
+def _check_container(route: ModelRoute, head: WebRequest, *, is_public: bool) -> None:
+    """Only a container takes a tunnel. Raises NotReady, Unsupported, TooLarge."""
+    if route.signature is None:
+        raise NotReady(UNAVAILABLE if is_public else f"model {route.model} has not loaded: see `idunno models`")
+    if route.signature.has_container:
+        return
+    if head.tunnel == "socket":
+        raise Unsupported("an app in the sandbox gets no WebSockets: deploy it with `--container`")
+    limit_mib = config.BODY_BYTES_MAX >> 20
+    raise TooLarge(f"an app in the sandbox takes bodies of up to {limit_mib} MiB: deploy it with `--container`")
+
+
+def _check_handshake(request: Request) -> None:
+    """Raises InvalidArgument."""
+    has_body = bool(request.body) or request.upload is not None
+    if request.method != b"GET" or has_body or b"sec-websocket-key" not in request.headers:
+        raise InvalidArgument("this is no WebSocket handshake: send a GET with Sec-WebSocket-Key, and no body")
 
 
 def _check_supported(request: Request) -> None:
     """Raises Unsupported, InvalidArgument."""
     headers = request.headers
-    if b"websocket" in headers.get(DECLINED_UPGRADE, b"").lower():
-        raise Unsupported("idunno does not serve WebSockets: use a streamed response, such as server-sent events")
     if request.method == b"CONNECT":
-        raise Unsupported("idunno opens no tunnels: use another method than CONNECT")
+        raise Unsupported("idunno is no forward proxy: use another method than CONNECT")
     if headers.get(b"transfer-encoding", b"chunked").strip().lower() != b"chunked":
         raise Unsupported("the only Transfer-Encoding is chunked: use Content-Encoding for a compressed body")
     if find_credential(unquote_to_bytes(request.target)):

@@ -18,12 +18,12 @@ from idunno.runner.interface.container import AppContainer
 from idunno.runner.interface.web import Receive, Send
 from idunno.runtimes.web.common.running import RunningApp
 from idunno.runtimes.web.container.connection import Address
-from idunno.runtimes.web.container.exchange import Exchange, Server
+from idunno.runtimes.web.container.exchange import EXCHANGES, Server
 from idunno.runtimes.web.container.headers import is_for_debugger
 from idunno.runtimes.web.container.pool import Pool
 
 REQUESTS_AT_ONCE: Final = 900
-"""A runner may have 1,024 open files, and jobs need some."""
+"""The system may allow a runner only 1,024 open files, and jobs need some."""
 GATEWAY_TIMEOUT_S: Final = 30.0
 OVERDUE_SHARE: Final = 0.9
 """Of the gateway's timeout, which began before the request reached this process."""
@@ -55,7 +55,7 @@ class ContainerApp(RunningApp):
             await send({"type": "http.response.start", "status": 403, "headers": [(b"content-type", b"text/plain")]})
             await send({"type": "http.response.body", "body": _NO_DEBUGGER})
             return
-        exchange = Exchange(self._server, request, receive, send)
+        exchange = EXCHANGES[request.tunnel](self._server, request, receive, send)
         async with self._room:
             await exchange.run()
 

@@ -52,6 +52,7 @@ class Connection:
         self.is_complete = True
         self.is_framed = False  # else only the end of the connection ends the body
         self.was_reset = False
+        self.may_upgrade = False  # a 101 is a valid response
         self.has_surplus = False  # bytes have followed a complete response
         self._loop.add_reader(connected.fileno(), self._on_readable)
 
@@ -67,6 +68,21 @@ class Connection:
         if self._unsent:
             self._loop.add_writer(self._socket.fileno(), self._on_writable)
         await self._until(lambda: self.status > 0)
+
+    async def write(self, data: bytes) -> None:
+        """Send more of the request, after what is still unsent. If the server takes no more, this
+        waits for the end of the connection."""
+        await self._until(lambda: self._unsent is None and not self._error)
+        self._write(memoryview(data))
+        if self._unsent:
+            self._loop.add_writer(self._socket.fileno(), self._on_writable)
+
+    def detach(self) -> tuple[socket.socket, bytes]:
+        """After a 101: the socket, which the caller closes, and the bytes after the head."""
+        if self._error:
+            raise Broken(self._error)
+        self._end("has switched to a WebSocket")
+        return self._socket, bytes(self._body)
 
     async def gather(self, timeout_s: float) -> None:
         """Wait for the rest of the body, for at most this long."""
@@ -96,13 +112,15 @@ class Connection:
         await self._until(lambda: bool(self._error))
 
     def close(self, error: str = "closed the connection") -> None:
-        if self._error:
-            return
+        if not self._error:
+            self._end(error)
+            self._socket.close()
+
+    def _end(self, error: str) -> None:
         self._error = error
         self._loop.remove_reader(self._socket.fileno())
         if self._unsent is not None:
             self._loop.remove_writer(self._socket.fileno())
-        self._socket.close()
         self._changed.set()
         del self._parser  # it refers to this object
 
@@ -126,6 +144,7 @@ class Connection:
             self._write(self._unsent)
         if not self._unsent:
             self._loop.remove_writer(self._socket.fileno())
+            self._changed.set()
 
     def _on_readable(self) -> None:
         try:
@@ -150,7 +169,9 @@ class Connection:
         self._changed.set()
         try:
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserUpgrade as upgrade:
+            self._on_upgrade(data[upgrade.args[0] :])
+        except httptools.HttpParserError:
             self.close("sent a response that is not valid HTTP/1.1")
         if self.is_complete or self._error:
             return
@@ -161,6 +182,14 @@ class Connection:
         elif len(self._body) > BUFFER_BYTES:
             self._is_paused = True
             self._loop.remove_reader(self._socket.fileno())
+
+    def _on_upgrade(self, rest: bytes) -> None:
+        if self.may_upgrade and not self.status:
+            self.status, self.is_complete = 101, True
+            self._body += rest
+            self._loop.remove_reader(self._socket.fileno())
+        else:
+            self.close("sent a response that is not valid HTTP/1.1")
 
     # -- called by httptools; an exception ends `feed_data` ----------------------------------------
 

@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import WebRequest, is_declared
-from idunno.runner.interface.web import Receive, Send
+from idunno.runner.interface.web import UPGRADE, Receive, Send
 from idunno.runtimes.web.container.connection import Broken, Connection
-from idunno.runtimes.web.container.headers import request_head, with_public_location
+from idunno.runtimes.web.container.headers import announced_length, request_head, with_public_location
 from idunno.runtimes.web.container.pool import Pool
 
 ATTEMPTS_MAX: Final = 2
@@ -53,7 +54,7 @@ class Exchange:
 
     async def run(self) -> None:
         """Raises ModelFailed."""
-        body = (await self._receive()).get("body", b"")
+        body = b"" if self._request.tunnel == "upload" else (await self._receive()).get("body", b"")
         head = request_head(self._request, len(body), keeps_alive=self._may_repeat)
         try:
             await self._run_attempts(head, body)
@@ -127,6 +128,42 @@ class Exchange:
             connection.close()
         elif time.monotonic() - self._began_s < self._server.overdue_s:
             connection.hang_up()
+
+
+class UploadExchange(Exchange):
+    """A request whose body is sent while it arrives. The response may begin at any time."""
+
+    def _begin_watch(self, connection: Connection) -> None:
+        self._watch = asyncio.create_task(self._pass_body(connection))
+
+    async def _pass_body(self, connection: Connection) -> None:
+        is_chunked, has_more = not announced_length(self._request), True
+        with suppress(Broken):  # reading the response shows why
+            while has_more:
+                message = await self._receive()
+                piece, has_more = message["body"], message["more_body"]  # only the last one is empty
+                await connection.write(b"%x\r\n%b\r\n" % (len(piece), piece) if is_chunked else piece)
+            self._began_s = time.monotonic()
+            await self._pass_disconnect(connection)
+
+
+class SocketExchange(Exchange):
+    """A WebSocket's handshake. It ends with the 101, and gives its connection away."""
+
+    async def _attempt(self, connection: Connection, head: bytes, body: bytes) -> None:
+        connection.may_upgrade = True
+        await super()._attempt(connection, head, body)
+
+    async def _pass_response(self, connection: Connection) -> None:
+        if connection.status != 101:
+            await super()._pass_response(connection)
+            return
+        connected, received = connection.detach()
+        await self._send({"type": UPGRADE, "headers": connection.headers, "socket": connected, "received": received})
+
+
+EXCHANGES: Final = {"": Exchange, "upload": UploadExchange, "socket": SocketExchange}
+"""By a request's `tunnel`."""
 
 
 async def _gather(connection: Connection) -> None:

@@ -38,11 +38,21 @@ def request_head(request: WebRequest, body_bytes: int, *, keeps_alive: bool) -> 
     lines.append(b"X-Forwarded-Proto: %b\r\nX-Forwarded-Host: %b" % (request.scheme.encode(), host))
     if request.root_path:
         lines.append(b"X-Forwarded-Prefix: " + request.root_path.encode())
-    if body_bytes or request.method in ("POST", "PUT", "PATCH"):
+    if request.tunnel == "upload":
+        length = announced_length(request)
+        lines.append(b"Content-Length: %d" % length if length else b"Transfer-Encoding: chunked")
+    elif body_bytes or request.method in ("POST", "PUT", "PATCH"):
         lines.append(b"Content-Length: %d" % body_bytes)
-    if not keeps_alive:
+    if request.tunnel == "socket":
+        lines.append(b"Connection: Upgrade\r\nUpgrade: websocket")
+    elif not keeps_alive:
         lines.append(b"Connection: close")
     return b"\r\n".join([*lines, b"\r\n"])
+
+
+def announced_length(request: WebRequest) -> int:
+    """That of an upload; 0 if it is chunked."""
+    return int(dict(request.headers).get(b"content-length", 0))
 
 
 def is_for_debugger(request: WebRequest) -> bool:

@@ -11,6 +11,7 @@ from typing import Final
 
 import uvloop
 
+from idunno.base.open_files import raise_limit
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
@@ -35,10 +36,11 @@ _NEEDS_A_HOST: Final = (
 
 def load_container(setup: Setup, settings: Container, container: AppContainer) -> Predictor:
     """Raises ModelFailed."""
+    raise_limit()  # each WebSocket takes a descriptor
     loop = uvloop.new_event_loop()
     threading.Thread(target=loop.run_forever, name="web loop", daemon=True).start()
     server = _start(setup, settings, container, loop)
-    warnings = _warnings(server, setup)
+    warnings = _warnings(server, setup, settings)
     app = ContainerApp(container, server.address, setup.folder, loop)
     route = RunFiles.in_folder(setup.folder).launch.route
     if route and setup.hosts:
@@ -59,13 +61,13 @@ def _start(setup: Setup, settings: Container, container: AppContainer, loop: asy
     return asyncio.run_coroutine_threadsafe(startup.find_server(deadline_s, is_patient=is_patient), loop).result()
 
 
-def _warnings(server: Probe, setup: Setup) -> list[str]:
+def _warnings(server: Probe, setup: Setup, settings: Container) -> list[str]:
     warnings, port = [], server.address[1]
     if (waited_s := time.monotonic() - server.answered_s) >= LONG_WAIT_S:
         warnings.append(
             f"port {port} was ready, but idunno waited {waited_s:.0f} s for another: avoid that with `--port {port}`"
         )
-    if _links_to_root(server.page) and not setup.hosts:
+    if _links_to_root(server.page) and not setup.hosts and not settings.framework:  # `deploy` prints its link
         warnings.append(_NEEDS_A_HOST)
     return warnings
 

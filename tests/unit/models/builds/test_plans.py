@@ -102,7 +102,7 @@ def test_a_plain_app_has_no_differences_and_publishes_no_code():
 
     files["Dockerfile"] += "VOLUME /data\nHEALTHCHECK CMD true"
     files["app.py"] += "@app.websocket('/ws')\ndef ws(): pass"
-    for expected, text in zip(["/data", "HEALTHCHECK", "WebSocket"], version_of(files).warnings, strict=True):
+    for expected, text in zip(["/data", "HEALTHCHECK"], version_of(files).warnings, strict=True):
         assert expected in text
 
 

@@ -6,6 +6,8 @@
 # Rule 3: only the gateway frames a message, so that an app cannot add a response of its own.
 from __future__ import annotations
 
+import base64
+import hashlib
 import re
 from http import HTTPStatus
 from typing import Final, NamedTuple
@@ -31,6 +33,7 @@ SANDBOX: Final = b"content-security-policy: sandbox allow-scripts allow-forms\r\
 """Browsers enforce every policy of a response, so the app's own cannot weaken this one."""
 _OURS: Final = (b":", b"idunno-", b"x-idunno-")
 """The prefixes of the connection's marks, and of the dashboard's proof."""
+_WEBSOCKET_GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _REASONS: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 
 find_credential: Final = re.compile(
@@ -70,6 +73,20 @@ def for_client(status: int, headers: Headers, root: bytes, *, keeps_cors: bool) 
     """`root`: /web/NAME, or b"" at the app's own address. Raises BadGateway."""
     if not 200 <= status < 600:
         raise BadGateway(f"the app responded with the status {status}: use one from 200 to 599")
+    return _response_head(status, headers, root, keeps_cors=keeps_cors)
+
+
+def for_upgraded_client(headers: Headers, root: bytes, key: bytes) -> bytes:
+    """The whole head of a 101. `key`: the client's Sec-WebSocket-Key. Raises BadGateway."""
+    proof = base64.b64encode(hashlib.sha1(key.strip() + _WEBSOCKET_GUID, usedforsecurity=False).digest())
+    if (b"sec-websocket-accept", proof) not in headers:
+        raise BadGateway("the app's 101 lacks the right Sec-WebSocket-Accept: use a WebSocket library")
+    unframed = [(name, value) for name, value in headers if name.lower() != b"content-length"]
+    head = _response_head(101, unframed, root, keeps_cors=False)
+    return head.text + b"upgrade: websocket\r\nconnection: Upgrade\r\n\r\n"
+
+
+def _response_head(status: int, headers: Headers, root: bytes, *, keeps_cors: bool) -> ResponseHead:
     if sum(len(name) + len(value) + 4 for name, value in headers) > HEAD_BYTES_MAX:
         raise BadGateway(f"the app's response has more than {HEAD_BYTES_MAX} bytes of headers: send fewer")
     lines = [b"HTTP/1.1 %d %b\r\n" % (status, _REASONS.get(status, b""))]
