@@ -44,6 +44,7 @@ from idunno.features.streams import cli as streams
 from idunno.features.tracing import cli as trace
 from idunno.features.training import cli as trainings
 from idunno.features.trial import cli as trial
+from idunno.features.volumes import cli as volumes
 
 
 @click.group("idunno", cls=Root, example="idunno up", invoke_without_command=True)
@@ -84,6 +85,7 @@ for _module in (
     jobs,
     locations,
     config,
+    volumes,
     secrets,
     schedules,
     trainings,

@@ -29,6 +29,7 @@ from idunno.features.secrets.client.methods import Secrets
 from idunno.features.streams.client import Streams
 from idunno.features.tracing.client import Tracing
 from idunno.features.training.client import Trainings
+from idunno.features.volumes.client.methods import Volumes
 
 
 class Client(
@@ -46,6 +47,7 @@ class Client(
     Streams,
     Locations,
     Configs,
+    Volumes,
     Secrets,
     Schedules,
     Owners,

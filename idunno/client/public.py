@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import typing as _typing
 
+from idunno.features.volumes.api import VolumeInfo as VolumeInfo
+from idunno.features.volumes.api import VolumeCopyInfo as VolumeCopyInfo
 from idunno.features.schedules.client import DatasetOptions as DatasetOptions
 from idunno.features.config.api import ConfigInfo as ConfigInfo
 from idunno.features.config.api import Setting as Setting

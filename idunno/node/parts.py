@@ -43,6 +43,9 @@ from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.secrets.service.handlers import SecretService
 from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.features.streams.service.handlers import StreamService
+from idunno.features.volumes.service.arrivals import Arrivals
+from idunno.features.volumes.service.handlers import VolumeService
+from idunno.features.volumes.service.moves import VolumeMoves
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
@@ -222,7 +225,12 @@ class Parts:
         AddressCheck(self.server, coordination.enrolment.check_token)
         self._make_files()
         self.departures = Departures(
-            self.coordinator, self.elector, self.peers, self.server, drained=self.files.leading.drain
+            self.coordinator,
+            self.elector,
+            self.peers,
+            self.server,
+            drained=self.files.leading.drain,
+            move_volumes=lambda node, timeout_s: self.volume_moves.move_all_from(node, timeout_s),
         )
         NodePauses(self.coordinator, self.server)
         self.early_failures = EarlyFailureDetector(self.membership.view, lambda: asyncio.get_running_loop().time())
@@ -326,6 +334,10 @@ class Parts:
         DeviceUses(self.context, self.agent.host)
         self.proofs = Proofs(me, self.coordinator, self.agent, replays.records_of)
         self.healer = Healer(self.coordinator, self.agent)
+        self.volume_moves: VolumeMoves = VolumeMoves(
+            self.context, self.scheduler.leading, Arrivals(self.context, self.agent)
+        )
+        VolumeService(self.context, self.volume_moves)
         ModelSetups(self.context, self.proofs)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None

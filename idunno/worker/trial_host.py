@@ -38,6 +38,11 @@ class TrialHost(ModelHost):
                 raise
             log.info("no room to try the model", extra={"model": self.assignment.model})
 
+    async def prepare(self) -> None:
+        """Fetch the version's files, packages and image, with no process. Raises IdunnoError."""
+        await self._register()
+        await self._files.prefetch()
+
     async def _try(self, call: Call, *, was_worker: bool, must_load: bool) -> None:
         await self._register()
         failure = self._loader.failures.get(self.key)

@@ -20,9 +20,9 @@ from idunno.base.ids import Index, NodeId
 from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress
+from idunno.coordinator.leader.voter_policy import voters_of
 from idunno.coordinator.state_machine.schema.commands import FORMAT, AddUser, Entry, Genesis, encode_entry
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, NodeRecord, TokenRecord, UserRecord
-from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.node.directory.identity import KnownPeers
 from idunno.node.node import Node
 from idunno.wire.calls import Actor, Role

@@ -221,6 +221,19 @@ async def _check_files(cluster: Cluster, name: str) -> None:
         )
 
 
+async def _confirm_volumes(cluster: Cluster, name: str) -> None:
+    """A script gets the warning with the result."""
+    if not can_ask():
+        return
+    names = {member.name for member in await cluster.members() if name in (member.name, member.id)}
+    held = [volume for volume in await cluster.volumes() if volume.node in names and volume.state == "away"]
+    for volume in held:
+        lost = f"all writes since {volume.copies[0].time}" if volume.copies else "all its files, since it has no copy"
+        note(f"warning: {volume.node} holds the volume of {volume.model}, which would lose {lost}")
+    if held:
+        agree(f"Remove {name}?")
+
+
 @command("remove", section=Section.CLUSTER, brief="remove a dead node", example="idunno remove n3")
 @click.argument("name", type=NODE, metavar="NODE")
 @click.option("--give-up-files", is_flag=True, help="Remove it even if some files lose their last copy.")
@@ -231,6 +244,7 @@ def remove(name: str, *, give_up_files: bool) -> None:
     async def body(cluster: Cluster) -> GoneNode:
         if not give_up_files:
             await _check_files(cluster, name)
+            await _confirm_volumes(cluster, name)
         return await cluster.remove(name)
 
     response = work(body)

@@ -45,15 +45,17 @@ def restart(name: str) -> None:
 @command("undeploy", section=Section.MODELS, brief="delete a model", example="idunno undeploy digits")
 @click.argument("name", type=MODEL)
 @click.option("--if-unused", is_flag=True, help="Refuse if an application, a stream or a schedule calls the model.")
+@click.option("--delete-volume", is_flag=True, help="Also delete its volume, with all files and copies.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted, and what would break.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
+def undeploy(name: str, if_unused: bool, delete_volume: bool, dry_run: bool, yes: bool) -> None:
     """Stop serving the model NAME, and delete all its versions, its settings, its accuracy and its
     drift references. They do not go to the trash.
 
-    Applications, streams and schedules that call it break. On a terminal, this asks first.
+    Applications, streams and schedules that call it break. On a terminal, this asks first. In a
+    script, or with --yes, a model with a volume needs --delete-volume.
     """
-    from idunno.client.deploy.removals import deleted_in_words, has_only_settings, users_in_words
+    from idunno.client.deploy.removals import VOLUME, deleted_in_words, has_only_settings, users_in_words
 
     if dry_run or (can_ask() and not yes):
         planned = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, dry_run=True))
@@ -65,9 +67,12 @@ def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
         note(lines)
         if not has_only_settings(planned):
             note("`idunno export --models DIR` keeps a copy of the serving version")
-        agree(f"Undeploy {name}?")
+        delete_volume = VOLUME in planned.also_deleted
+        if delete_volume:
+            note(f"`idunno volume get {name} FOLDER` saves the files of its volume")
+        agree(f"Undeploy {name}, and delete its volume?" if delete_volume else f"Undeploy {name}?")
         if_unused = not users  # the user has not agreed to break what began to use it meanwhile
-    removal = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, told=note))
+    removal = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, delete_volume=delete_volume, told=note))
     result(removal, f"{name} undeployed")
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.client.declarations import cluster_file
 from idunno.client.declarations.cluster_file import ClusterFile
@@ -28,6 +28,7 @@ from idunno.features.accuracy.api import TRACK, Track, Tracking
 from idunno.features.config.client import config_of
 from idunno.features.streams.api import STREAMS, StreamSpec
 from idunno.features.streams.core.specs import check_beside
+from idunno.features.volumes.client import volumes_of
 from idunno.scheduler.api.applications import (
     STORED_MODEL,
     Application,
@@ -115,6 +116,11 @@ async def _undeploy_steps(cluster: Client, deployed: Collection[str], kept: set[
     planned = []
     for name in sorted(set(deployed) - kept):
         stored = await cluster._call(STORED_MODEL, ByVersion(name))
+        if stored.owner == me and await volumes_of(cluster, name):
+            raise Conflict(
+                f"{name} is not in the file, but has a volume, which `apply` never deletes: add the model to the file, "
+                f"or run `idunno undeploy {name} --delete-volume`"
+            )
         if stored.owner == me:
             planned.append(removals.removal_of(stored, await config_of(cluster, name)))
     for name, owner in (await claimed_names(cluster, deployed)).items():

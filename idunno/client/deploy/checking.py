@@ -16,6 +16,7 @@ from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.models.hosted.needs import GPU
+from idunno.models.hosted.volumes import check_one_process
 from idunno.scheduler.api.canary import CanaryRule
 
 
@@ -31,6 +32,10 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
     _check_arguments(request)
     rule = await checked_rule(client, request.model, request.rollout.rule)
     config = await config_of(client, request.model)
+    if config.volumes:
+        check_one_process(
+            request.model, request.counts, is_trial=request.rollout.is_trial, is_strict=request.rollout.strict
+        )
     if (request.ports or config.network) and request.rollout.shadow and not request.project.route:
         raise InvalidArgument(
             "a shadow would repeat the effects of a version with a network: deploy a canary, or declare a web "

@@ -22,6 +22,7 @@ from idunno.client.serving.model_files import new_owner_in_words, owner_of
 from idunno.features.config.client import config_of
 from idunno.features.refusals.client import warn_of_changed_files
 from idunno.features.streams.api import STREAMS
+from idunno.features.volumes.client import volumes_of
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.repositories import Choices
@@ -294,14 +295,20 @@ class Models(Base):
         return (await self._call(CANARY, GetCanary(model))).report
 
     async def undeploy(
-        self, model: str, *, if_unused: bool = False, dry_run: bool = False, told: Callable[[str], None] | None = None
+        self,
+        model: str,
+        *,
+        if_unused: bool = False,
+        delete_volume: bool = False,
+        dry_run: bool = False,
+        told: Callable[[str], None] | None = None,
     ) -> Removal:
         """Delete a model with its versions and settings, and return what goes and what breaks.
 
         Nothing goes to the trash. With `if_unused`, raises Conflict if an application, a stream or
         a schedule that you can see calls the model. With `dry_run`, nothing changes. `told` is
-        called with a summary, which by default is logged if something breaks. Raises NotFound,
-        PermissionDenied, Conflict.
+        called with a summary, which by default is logged if something breaks. A model with a volume
+        is refused without `delete_volume`. Raises NotFound, PermissionDenied, Conflict.
 
         >>> (await cluster.undeploy("digits")).applications
         """
@@ -312,7 +319,8 @@ class Models(Base):
                 f"{model} is used by {users}, so it stays: see `idunno app ls`, `stream ls` and `schedule ls`"
             )
         if not dry_run:
-            await self._change_routes(UNDEPLOY, UndeployModel(model, new_request()))
+            delete_volume = delete_volume and removals.VOLUME in removal.also_deleted
+            await self._change_routes(UNDEPLOY, UndeployModel(model, new_request(), delete_volume))
             (told or (log.warning if users else log.info))(removals.in_words(removal))
         return removal
 
@@ -329,7 +337,8 @@ class Models(Base):
         applications = [one.name for one in await applications_calling(self, model)]
         streams = (await self._call(STREAMS, Empty())).streams
         schedules, models = (await compat.schedules(self)).schedules, {info.model for info in await self.models()}
-        return removals.removal_of(stored, config, applications, streams, schedules, models)
+        has_volume = bool(await volumes_of(self, model))
+        return removals.removal_of(stored, config, applications, streams, schedules, models, has_volume=has_volume)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

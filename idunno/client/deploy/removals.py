@@ -13,6 +13,7 @@ from idunno.models.hosted.config import ModelConfig
 from idunno.scheduler.api.applications import Removal, StoredModel
 
 SETTINGS: Final = "settings"
+VOLUME: Final = "volume"
 
 
 def of_settings(model: str) -> Removal:
@@ -31,6 +32,8 @@ def removal_of(
     streams: Iterable[StreamSpec] = (),
     schedules: Iterable[ScheduleSpec] = (),
     models: Container[str] = (),
+    *,
+    has_volume: bool = False,
 ) -> Removal:
     """`applications`: those that name the model. `streams`, `schedules` and `models`: all."""
     model = stored.settings.model
@@ -39,6 +42,7 @@ def removal_of(
         "drift references": stored.with_reference,
         "description": stored.has_description,
         SETTINGS: config,
+        VOLUME: has_volume,
     }
     callers = [one.name for one in streams if one.model == model or one.model in applications]
     scheduled = [

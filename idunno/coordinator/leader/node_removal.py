@@ -16,6 +16,7 @@ from typing import Any, Final
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotLeader
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, abandon
+from idunno.base.text import some_of
 from idunno.coordinator.api import NODE_LEAVE, NODE_REMOVE, GoneNode, LeaveNode, RemoveDead
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.leader.voter_changes import Elector
@@ -34,16 +35,26 @@ NOTIFY_S: Final = 2.0
 
 Drained = Callable[[NodeId], Awaitable[str]]
 """Moves the blocks that only that node has, and returns a short summary. Raises IdunnoError."""
+MoveVolumes = Callable[[NodeId, float], Awaitable[None]]
+"""Moves the volumes that the node holds, within a timeout. Raises IdunnoError."""
 
 
 class Departures:
     """Registers its handlers."""
 
     def __init__(
-        self, coordinator: Coordinator, elector: Elector, peers: Peers, registrar: Registrar, *, drained: Drained
+        self,
+        coordinator: Coordinator,
+        elector: Elector,
+        peers: Peers,
+        registrar: Registrar,
+        *,
+        drained: Drained,
+        move_volumes: MoveVolumes,
     ) -> None:
         self._coordinator, self._elector, self._peers = coordinator, elector, peers
         self.drained = drained
+        self._move_volumes = move_volumes
         self._left = asyncio.Event()  # set when this node is out of the cluster
         # Their errors need no log, because the caller gets them.
         self._last_steps = Tasks(failed=lambda name, error: None)
@@ -100,6 +111,7 @@ class Departures:
         # End before the caller's own timeout, so that the caller learns what the node still waits
         # for.
         end_s = asyncio.get_running_loop().time() + max(timeout_s - RESPONSE_S, timeout_s / 2)
+        held = [volume.model for volume in machine.volumes.held_by(node) if volume.is_open]
         moved = await self._drain(node, end_s) if leave else ""
         self._elector.begin_leaving(node)
         try:
@@ -114,7 +126,7 @@ class Departures:
         finally:
             self._elector.end_leaving(node)
         safe = "it is safe to switch it off" if leave else "its certificate no longer works"
-        return GoneNode(node, record.name, "; ".join(filter(None, [moved, safe])))
+        return GoneNode(node, record.name, "; ".join(filter(None, [moved, safe, _about_volumes(held, leave=leave)])))
 
     async def _remove_from_roster(
         self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool
@@ -136,6 +148,13 @@ class Departures:
             )
 
     async def _drain(self, node: NodeId, end_s: float) -> str:
+        moved = await self._drain_blocks(node, end_s)  # first, since it may refuse the leave
+        if self._coordinator.machine.volumes.held_by(node):
+            await self._move_volumes(node, end_s - asyncio.get_running_loop().time())
+            moved = await self._drain_blocks(node, end_s)
+        return moved
+
+    async def _drain_blocks(self, node: NodeId, end_s: float) -> str:
         try:
             async with asyncio.timeout_at(end_s):
                 return await self.drained(node)
@@ -165,3 +184,14 @@ class Departures:
             await self._peers.to(node, Lane.CONSENSUS).call(LEFT, Empty(), timeout_s=NOTIFY_S)
         except IdunnoError as error:
             log.info("node was not told that it has left", extra={"node_id": node, "problem": str(error)})
+
+
+def _about_volumes(models: list[str], *, leave: bool) -> str:
+    if not models:
+        return ""
+    if leave:
+        return f"the volume of {some_of(models)} has moved"
+    return (
+        f"warning: it held the volume of {some_of(models)}, which stays down until "
+        f"`idunno volume restore {models[0]}` starts it from a copy, without the later writes"
+    )

@@ -20,9 +20,9 @@ from idunno.base.ids import Index, NodeId, Term
 from idunno.base.tasks import until_beat_s
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.coordinator import Coordinator
+from idunno.coordinator.leader.voter_policy import Change, next_change
 from idunno.coordinator.messages import CA_KEY, CaKey
 from idunno.coordinator.state_machine.schema.commands import RenewClusterKey
-from idunno.coordinator.state_machine.voter_policy import Change, next_change
 from idunno.wire.calls import Actor, Peers, Role
 
 log = logging.getLogger("idunno.coordinator")

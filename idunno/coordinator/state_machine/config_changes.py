@@ -22,7 +22,7 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
-from idunno.coordinator.state_machine.volume_changes import confine_to_holder
+from idunno.coordinator.state_machine.volume_changes import check_first_path, confine_to_holder
 from idunno.models.hosted.config import ModelConfig, changed, normal_host
 from idunno.wire.calls import Actor, Role
 
@@ -52,6 +52,8 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     _check_ports(machine, sorted(set(config.network) - set(old.config.network)), owner, actor)
     _check_running(machine, old, config, overruled)
     _check_secrets_fit(machine, command, config)
+    if config.volumes and not old.config.volumes:
+        check_first_path(machine, model)
 
     claimed_by = owner if machine.registry.find(model) is None else ""
     if claimed_by and not config:

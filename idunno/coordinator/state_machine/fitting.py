@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from idunno.base.ids import NodeId
+from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.records import (
@@ -83,6 +84,19 @@ def why_none(roster: Roster, version: Version) -> str:
     if any(node.presence == "present" for node in fit):
         return ""
     return f"no node fits: it requires {version.needs}, but {_obstacle(roster, version, fit)}"
+
+
+def why_volume_is_away(machine: MachineState, model: str) -> str:
+    """Why the model cannot run until a user acts; "" if it has no volume, or that is in reach."""
+    volume = machine.volumes.find(model)
+    if volume is None or not volume.is_open or (node := machine.holder_of(model)) is None:
+        return ""
+    holder, restore = machine.roster.find(node), f"`idunno volume restore {model}` starts from a copy"
+    if holder is None:
+        return f"its volume was on {volume.holder_name}, which was removed: {restore}"
+    if holder.presence != "present":
+        return f"its volume is on {holder.name}, which is away ({holder.presence}): start that node"
+    return f"its volume is missing from the disk of {holder.name}: {restore}" if volume.is_missing else ""
 
 
 def why_not_together(roster: Roster, versions: Sequence[ModelRecord], *, now: bool) -> str:

@@ -53,13 +53,20 @@ def resolve(machine: MachineState, name: str, *, is_application: bool) -> tuple[
     """The version under which the job queues, and its stages. Raises NotFound, NotReady,
     Conflict."""
     if not is_application:
-        return machine.registry.serving(name), None
+        return _serving(machine, name), None
     check_upgraded(machine)
     pipeline = _pipeline(machine, machine.applications.get(name))
     models = [record for key in pipeline.versions if (record := machine.registry.version(*key))]
     if not pipeline.is_plain and (why := fitting.why_not_together(machine.roster, models, now=False)):
         raise Conflict(f"application {name}: {why}")
     return min(models, key=lambda record: _workers_max(machine, record)), pipeline
+
+
+def _serving(machine: MachineState, model: str) -> ModelRecord:
+    record = machine.registry.serving(model)
+    if record.configured.has_volume and len(machine.volume_versions(model)) > 1:
+        raise NotReady(f"{model} has a volume, and its version is being replaced: submit the job after that deploy")
+    return record
 
 
 def _workers_max(machine: MachineState, record: ModelRecord) -> int:
@@ -103,5 +110,5 @@ def _version(machine: MachineState, application: ApplicationRecord, variant: Var
         raise NotFound(f"{variant.model} is not deployed: see `idunno status`")
     if variant.model in dict(application.awaited):
         raise NotFound(f"{variant.model} was undeployed, and another user has taken the name: see `idunno status`")
-    serving = machine.registry.serving(variant.model)
+    serving = _serving(machine, variant.model)
     return variant.version or serving.version

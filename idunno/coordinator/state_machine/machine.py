@@ -190,7 +190,8 @@ class ClusterStateMachine(MachineState):
         machine.audit = AuditLog(reader.rows["audit"])
         machine.secrets = SecretTable(reader.rows["secret"])
         machine.configs = ConfigTable(reader.rows["config"], reader.rows["former-host"])
-        machine.volumes = VolumeTable(reader.rows["volume"], max(reader.rows["volume-id"], default=0))
+        last_volume = max(reader.rows["volume-id"], default=0)
+        machine.volumes = VolumeTable(reader.rows["volume"], last_volume, reader.rows["deleted-volume"])
         machine.references = machine.recount()
         return machine
 

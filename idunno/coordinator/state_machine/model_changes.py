@@ -21,13 +21,21 @@ from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     ModelRecord,
     has_one_process,
+    own_counts,
     versions_of,
 )
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
-from idunno.coordinator.state_machine.volume_changes import confine_to_holder, remove_volume
+from idunno.coordinator.state_machine.volume_changes import (
+    check_next_version,
+    check_no_jobs,
+    confine_to_holder,
+    remove_volume,
+)
 from idunno.models.hosted.config import CONFIG_SINCE
+from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.volumes import check_one_process
 from idunno.wire.calls import Actor, Role
 
 
@@ -43,6 +51,7 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         trust.check_deploy(machine, command, caller.actor.name)
     if machine.roster.machine_version >= CONFIG_SINCE and not is_retry:
         _check_settings_accepted(machine, command, caller.actor)
+        check_next_version(machine, command)
         command = _marked_if_indirect(machine, command, caller.actor.name)
         command = trust.marked_if_admins(machine, command, caller.actor)
     old = machine.registry.versions(command.model)
@@ -112,6 +121,8 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
     for node in command.assign:
         machine.roster.node(node)
     old = machine.registry.versions(command.model)
+    if not machine.registry.earlier_result(command.model, caller.request):
+        check_no_jobs(machine, command.model)
     done = machine.registry.rollback(
         command, caller.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
     )
@@ -285,6 +296,10 @@ def _set_reference(machine: MachineState, command: c.SetReference, caller: Calle
 
 
 def _configure(machine: MachineState, command: c.Configure, caller: Caller) -> Done:
+    record = machine.registry.version(command.model, command.version)
+    counts = WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max)
+    if record is not None and record.configured.has_volume and counts != own_counts(record):
+        check_one_process(command.model, counts)
     effect = e.ModelChanged(command.model)
     return machine.once(
         command, command.model, caller, lambda: machine.emit_if(machine.registry.configure(command), effect)
@@ -345,6 +360,8 @@ def _check_pinnable(machine: MachineState, model: str, version: int) -> None:
     if record is None:
         kept = ", ".join(map(str, sorted(one.version for one in machine.registry.versions(model))))
         raise NotFound(f"model {model} has no version {version}: it has {kept}")
+    if record.configured.has_volume:
+        raise Conflict(f"{model} has a volume, so only its serving version runs: name it without a version")
     if record is serving and record.before == NEVER_SERVED:  # the next deploy would replace it
         raise Conflict(f"version {version} of model {model} is {record.state}: wait until it is deployed")
 

@@ -110,6 +110,7 @@ KINDS: Final[dict[str, type[Any]]] = {
     "former-host": str,
     "volume": VolumeRecord,
     "volume-id": int,
+    "deleted-volume": int,
     "end": End,
 }
 _DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[row]) for kind, row in KINDS.items()}  # type: ignore[valid-type]

@@ -2,6 +2,7 @@
 
 Rule 1: While a name has paths, only the holder of its volume is a worker of any of its versions.
 Rule 2: An open volume gets another holder only by a release or a restore.
+Rule 3: Only the serving version is in use, and one that is about to replace it.
 """
 
 from __future__ import annotations
@@ -15,12 +16,47 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema import volumes as v
+from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.names import volume_directory
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
+from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.volumes import check_one_process
 
 NAMES_SLICE: Final = 1_000
+
+
+# -- one version at a time -------------------------------------------------------------------------
+
+
+def check_first_path(machine: MachineState, model: str) -> None:
+    """Raises Conflict if the name cannot get a volume now, because of rule 3."""
+    refusal = f"with a volume, {model} can run only one version"
+    if machine.registry.rollout(model) is not None:
+        raise Conflict(f"{refusal}: first end its rollout, with `idunno promote {model}` or `idunno rollback {model}`")
+    if machine.applications.versions(model):
+        raise Conflict(f"{refusal}, but an application pins one: name it there without a version (`idunno app ls`)")
+    if len(machine.versions_in_use(model)) > 1:
+        raise Conflict(f"{refusal}: wait for its deploy, and for the jobs of its earlier versions (`idunno jobs`)")
+
+
+def check_next_version(machine: MachineState, command: Deploy) -> None:
+    """Raises Conflict."""
+    if machine.configs.of(command.model).volumes:
+        counts = WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max)
+        check_one_process(command.model, counts, is_trial=command.trial is not None, is_strict=command.strict)
+        check_no_jobs(machine, command.model)
+
+
+def check_no_jobs(machine: MachineState, model: str) -> None:
+    """A job keeps its version, which could not run beside the next one. Raises Conflict."""
+    serving = machine.registry.find(model)
+    if serving is not None and serving.configured.has_volume and machine.ledger.needs(model, serving.version):
+        raise Conflict(
+            f"{model} has a volume, so no other version can start while jobs use version {serving.version}: "
+            "wait for them, or cancel them; see `idunno jobs`"
+        )
 
 
 # -- placement -------------------------------------------------------------------------------------
@@ -113,14 +149,20 @@ def _record_copy(machine: MachineState, command: v.RecordCopy, caller: Caller) -
 
 
 def _add_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> VolumeRecord:
-    """Returns the volume with the copy, and removes the files that only its oldest copy needed."""
+    """Returns the volume with the copy, and removes the files that no kept copy needs."""
     if copy in volume.copies:
         return volume
     _check_copy(machine, volume, copy)
-    copies = (copy, *volume.copies)[: v.COPIES_KEPT]
+    copies = _kept((copy, *volume.copies))
     kept = {name for one in copies for name in one.files}
     machine.remove_files([name for one in volume.copies for name in one.files if name not in kept])
     return replace(volume, copies=copies, source=copy.number)
+
+
+def _kept(copies: tuple[VolumeCopy, ...]) -> tuple[VolumeCopy, ...]:
+    newest = copies[: v.COPIES_KEPT]
+    before_rollout = next((one for one in copies if one.precedes_rollout), None)
+    return newest if before_rollout is None or before_rollout in newest else (*newest[:-1], before_rollout)
 
 
 def _check_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> None:

@@ -87,7 +87,7 @@ class ReplayService:
         serving, new = machine.registry.find(model), machine.registry.version(model, version)
         if machine.roster.machine_version < 6 or serving is None or new is None or new is serving:
             return None
-        if new.before != NEVER_SERVED or new.replay:
+        if new.before != NEVER_SERVED or new.replay or new.configured.has_volume:
             return None
         records, silent = await self._gather(serving)
         try:

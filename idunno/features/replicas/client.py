@@ -78,6 +78,13 @@ def _promise_in(counts: WorkerCounts, command: str) -> str:
 
 def choice_for(spec: RunSpec, *, was_replicated: bool = False) -> Choice:
     """The choice for a model of any kind."""
+    if spec.config.volumes:
+        replication = SINGLE if spec.runtime == WEB else FREE
+        return Choice(
+            replication,
+            spec.flags.counts,
+            "it gets one process, because of its volume; requests wait while that starts",
+        )
     if spec.runtime != WEB:
         return Choice(FREE, spec.flags.counts)
     command = "" if any(spec.flags.counts) else "config "
@@ -92,7 +99,7 @@ def counts_of(stored: StoredModel) -> WorkerCounts:
 def is_replicated_app(stored: StoredModel, config: ModelConfig) -> bool:
     """Whether it serves as an app that may be on several workers."""
     counts = counts_of(stored).before(config.counts)
-    if stored.runtime != WEB or not stored.history.serving or counts.allow_only_one:
+    if stored.runtime != WEB or not stored.history.serving or counts.allow_only_one or config.volumes:
         return False
     return not is_one_process(stored.replication, counts)
 

@@ -6,8 +6,82 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.structs import AsDataclass
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty, Method, Role
+
+
+class VolumeCopyInfo(msgspec.Struct, AsDataclass, frozen=True):
+    """The files of a volume at one moment, in the file store."""
+
+    number: int
+    time: str
+    age_s: float
+    size: int  # the bytes of its files
+    precedes_rollout: bool = False
+
+
+class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
+    """The files of a model's name that outlast its processes and versions."""
+
+    model: str
+    paths: list[str]  # empty: they were unset, and the files are kept
+    state: str  # starting | ready | moving | away (its node is down) | lost (it needs a restore)
+    node: str  # the worker that holds it; "": none yet
+    epoch: int  # it grows with each move and restore
+    limit: int  # bytes
+    copies: list[VolumeCopyInfo]  # the newest first
+    size: int | None = None  # bytes; None: not known
+    reason: str = ""  # what is wrong, or where it moves
+
+
+class ListVolumes(msgspec.Struct, frozen=True):
+    model: str = ""  # "": all of the caller's
+    after: str = ""
+
+
+class VolumeList(msgspec.Struct, frozen=True):
+    volumes: list[VolumeInfo]
+    more: bool = False
+
+
+class ByCopy(msgspec.Struct, frozen=True):
+    model: str
+    copy: int = 0  # 0: a fresh one
+
+
+class StoredCopy(msgspec.Struct, frozen=True):
+    info: VolumeCopyInfo
+    files: list[str]
+
+
+class Move(msgspec.Struct, frozen=True):
+    model: str
+    epoch: int  # as the caller saw it, so that a retry does not move it twice
+    request: str
+    node: str = ""  # "": the scheduler chooses
+
+
+class Restore(msgspec.Struct, frozen=True):
+    model: str
+    request: str
+    copy: int = 0  # 0: the last one
+    dry_run: bool = False
+
+
+class Delete(msgspec.Struct, frozen=True):
+    model: str
+    request: str
+
+
+VOLUMES: Final = Method("volume.list", ListVolumes, VolumeList, Role.READER)
+GET_VOLUME: Final = Method("volume.get", ByModel, VolumeInfo, Role.USER)
+GET_COPY: Final = Method("volume.copy", ByCopy, StoredCopy, Role.USER)
+MOVE_VOLUME: Final = Method("volume.move", Move, VolumeInfo, Role.USER, known_by="request")
+RESTORE_VOLUME: Final = Method("volume.restore", Restore, VolumeCopyInfo, Role.USER, known_by="request")
+DELETE_VOLUME: Final = Method("volume.delete", Delete, Empty, Role.USER, known_by="request")
+
+# -- between nodes ---------------------------------------------------------------------------------
 
 
 class Usage(msgspec.Struct, frozen=True):

@@ -7,7 +7,8 @@ from itertools import permutations
 from pathlib import PurePosixPath
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import Conflict, InvalidArgument
+from idunno.models.hosted.replication import WorkerCounts
 
 VOLUMES_SINCE: Final = 9
 """The state machine version that brought them."""
@@ -54,3 +55,14 @@ def _check_path(path: str) -> None:
         )
     if f"{path}/".startswith(_KERNEL_FOLDERS):
         raise InvalidArgument(f"{path} belongs to the kernel: name the folder or file that the app writes")
+
+
+def check_one_process(model: str, counts: WorkerCounts, *, is_trial: bool = False, is_strict: bool = False) -> None:
+    """Raises Conflict for what a version with a volume cannot have."""
+    refusal = f"{model} has a volume, and so only one process"
+    if is_trial:
+        raise Conflict(f"{refusal}: deploy it without a canary or shadow, or try the version under another name")
+    if counts.ask_for_several:
+        raise Conflict(f"{refusal}: leave out the counts of workers")
+    if is_strict:
+        raise Conflict(f"{model} has a volume, to which a replay would write: deploy it without `--strict`")

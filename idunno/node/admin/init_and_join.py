@@ -25,9 +25,9 @@ from idunno.base.ids import NodeId, check_label
 from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import ENROLL, HELLO, Enroll, EnrollResponse, Hello
+from idunno.coordinator.leader.voter_policy import voters_of
 from idunno.coordinator.state_machine.schema.commands import FORMAT, Entry, Genesis, encode_entry
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, NodeRecord, TokenRecord
-from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.coordinator.views import member_address
 from idunno.node.directory.config import NodeConfig, load_config, parse_address
 from idunno.node.directory.identity import (

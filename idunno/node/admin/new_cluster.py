@@ -30,11 +30,11 @@ from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import Succession
 from idunno.coordinator.backup_file import Keys
+from idunno.coordinator.leader.voter_policy import voters_of
 from idunno.coordinator.owners import always_reserved, reserved_owners, revoked_users
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord
-from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.coordinator.views import member_address
 from idunno.node.admin import identity_switch
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig, save_config

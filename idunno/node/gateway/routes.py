@@ -105,6 +105,7 @@ class GatewayRoutes:
             model
             for model, versions in self._versions.items()
             if any(version.record.needs or version.is_typed != is_typed for version in versions.values())
+            or self._machine.holder_of(model)
         ]
 
     async def stop(self) -> None:
@@ -119,7 +120,7 @@ class GatewayRoutes:
         if version.signature is None and version.read_task is None and ready and self._store is not None:
             version.read_task = self._tasks.begin(self._fetch(self._store, version), "signature for the gateway")
         signature, version.is_typed = version.signature, has_typed_stages(self._machine)
-        no_fit = "" if record.state == "failed" else fitting.why_none(self._machine.roster, record)
+        no_fit = self._why_nowhere(record)
         return ModelRoute(
             model=record.model,
             version=record.version,
@@ -134,11 +135,20 @@ class GatewayRoutes:
             digest="" if signature is None else rules_of(signature),
             signature_pending=signature is None and version.read_task is not None and not version.was_tried,
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
-            has_network=bool(ports_of(record)),
+            has_network=bool(ports_of(record)) or record.configured.has_volume,
             may_vary=bool(record.access.secrets or record.custody or record.configured.has_varied),
             is_typed=version.is_typed,
             holders=tuple(ready),
         )
+
+    def _why_nowhere(self, record: ModelRecord) -> str:
+        """Why its requests need not wait. They do wait for a volume's holder that restarts."""
+        machine = self._machine
+        node = machine.holder_of(record.model)
+        holder = machine.roster.find(node) if node else None
+        if record.state == "failed" or (holder is not None and holder.presence == "stopped"):
+            return ""
+        return fitting.why_volume_is_away(machine, record.model) or fitting.why_none(machine.roster, record)
 
     async def _fetch(self, store: FileClient, version: _VersionState) -> None:
         record = version.record

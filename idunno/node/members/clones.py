@@ -16,8 +16,8 @@ import msgspec
 from idunno.base.errors import IdunnoError, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MemberAddress
+from idunno.coordinator.leader.voter_policy import VOTERS_MAX
 from idunno.coordinator.messages import KNOWS
-from idunno.coordinator.state_machine.voter_policy import VOTERS_MAX
 from idunno.node.directory.config import parse_address
 from idunno.node.members.known_members import MemberDirectory
 from idunno.wire.calls import A, Call, Empty, Method, Q, Registrar, Role

@@ -37,6 +37,7 @@ from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.api import StreamInfo
 from idunno.features.streams.service.handlers import StreamService
+from idunno.features.volumes.core.problems import volume_problems
 from idunno.membership.detector import Membership
 from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
@@ -255,6 +256,7 @@ class StatusService:
         tasks = machine.ledger.unfinished_tasks()
         reported = self._health.problems(leader_view.problems if leader_view else None)
         reported += [refused_clone(node, address) for node, address in self._clones().items()]
+        reported += volume_problems(machine)
         reported += failing_targets(machine.secrets)
         schedules = list(self._schedules_for(actor))
         reported += dataset_warnings(machine.ledger, schedules, actor, self._node.now_ms())
@@ -294,6 +296,8 @@ class StatusService:
 
 def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
     for serving in machine.registry.models():
+        if fitting.why_volume_is_away(machine, serving.model):  # that has an entry of its own
+            continue
         rollout = machine.registry.rollout(serving.model)
         tried = machine.registry.version(serving.model, rollout.version) if rollout is not None else None
         newest = tried or machine.registry.pending(serving.model) or serving

@@ -230,7 +230,7 @@ class Removal(msgspec.Struct, AsDataclass, frozen=True):
 
     model: str
     versions: list[int]  # empty if the name has only settings, or the node is too old to tell
-    also_deleted: list[str]  # accuracy | drift references | description | settings
+    also_deleted: list[str]  # accuracy | drift references | description | settings | volume
     applications: list[str]  # those that call the model
     streams: list[str]  # those that call it, or one of these applications
     schedules: list[str] = []  # those that run it; only admins see other users'

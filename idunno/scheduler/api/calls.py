@@ -133,6 +133,7 @@ class Models(msgspec.Struct, frozen=True):
 class UndeployModel(msgspec.Struct, frozen=True):
     model: str
     request: str
+    delete_volume: bool = False  # else a name with one is refused
 
 
 class RollbackModel(msgspec.Struct, frozen=True):

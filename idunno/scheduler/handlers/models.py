@@ -43,6 +43,7 @@ from idunno.models.hosted.containers import CONTAINERS_SINCE
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.replication import REPLICATION_SINCE
+from idunno.models.hosted.volumes import VOLUMES_SINCE
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
@@ -184,7 +185,7 @@ class ModelCalls(Handlers):
         )
         command = trust.marked_if_admins(machine, command, actor)
         if not machine.registry.earlier_result(request.model, request.request):
-            await self._check_fit(f"{request.model} is not deployed", command, timeout_s)
+            await self._check_fit(request.model, f"{request.model} is not deployed", command, timeout_s)
         placed = _with_counts_of_name(command, machine.configs.of(request.model))
         command = msgspec.structs.replace(command, assign=self._first_workers(placed, actor.name))
         if machine.roster.machine_version >= 7:
@@ -199,7 +200,7 @@ class ModelCalls(Handlers):
         model = check_label("model", call.request.model)
         needs = self._granted_needs(model, call.request.needs, call.actor)
         planned = fitting.Planned(needs, by_admin=call.actor.may(Role.ADMIN))
-        await self._check_fit(f"{model} is not deployed", planned, left_s(call))
+        await self._check_fit(model, f"{model} is not deployed", planned, left_s(call))
         return Empty()
 
     def _granted_needs(self, model: str, stated: StatedNeeds, actor: Actor) -> Needs:
@@ -215,8 +216,10 @@ class ModelCalls(Handlers):
             check_gpu((), actor, machine)  # the state machine checks again, with the files
         return needs
 
-    async def _check_fit(self, refusal: str, version: fitting.Version, timeout_s: float) -> None:
+    async def _check_fit(self, model: str, refusal: str, version: fitting.Version, timeout_s: float) -> None:
         """Raises Conflict if no present node fits."""
+        if why := fitting.why_volume_is_away(self._cluster.machine, model):
+            raise Conflict(f"{refusal}, because {why}")
         clock = asyncio.get_running_loop().time
         end_s = clock() + min(INTRODUCTION_S, timeout_s / 2)
         while why := fitting.why_none(self._cluster.machine.roster, version):
@@ -246,7 +249,7 @@ class ModelCalls(Handlers):
             target = machine.registry.version(request.model, to) or serving
             if target is not serving and not machine.registry.earlier_result(request.model, request.request):
                 refusal = f"{request.model} cannot go back to version {to}"
-                await self._check_fit(refusal, target, timeout_s)
+                await self._check_fit(request.model, refusal, target, timeout_s)
             command = Rollback(request.model, request.to, self._first_workers(target, deployer_of(target)))
             done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return awaited_info(machine, request.model, done.version)
@@ -260,7 +263,7 @@ class ModelCalls(Handlers):
         machine.roster.require_version(SINCE[SetLoaded], "loading or unloading a model")
         assign: tuple[NodeId, ...] = ()
         if request.loaded:
-            await self._check_fit(f"{request.model} is not loaded", record, timeout_s)
+            await self._check_fit(request.model, f"{request.model} is not loaded", record, timeout_s)
             assign = self._first_workers(record, deployer_of(record))
         command = SetLoaded(request.model, request.loaded, assign)
         await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
@@ -338,7 +341,9 @@ class ModelCalls(Handlers):
         )
 
     async def undeploy(self, call: Call[UndeployModel]) -> Empty:
-        command = Undeploy(call.request.model)
+        if call.request.delete_volume:
+            (await self._cluster.read(left_s(call))).roster.require_version(VOLUMES_SINCE, "a volume")
+        command = Undeploy(call.request.model, call.request.delete_volume)
         await self._cluster.propose(command, actor=call.actor, request=call.request.request, timeout_s=left_s(call))
         return Empty()
 

@@ -117,12 +117,15 @@ class ModelHolders:
         """The present nodes that may hold this version."""
         machine = self._cluster.machine
         if (holder := machine.holder_of(version.model)) is None:
-            return self.eligible(version, deployer)
-        fit = fitting.nodes_for(machine.roster, version)
-        return [node.node for node in fit if node.node == holder and node.presence == "present"]
+            return self._eligible(version, deployer)
+        return [node for node in self.able(version, deployer) if node == holder]
 
-    def eligible(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
-        """The same, wherever its volume is."""
+    def able(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
+        """The present nodes that could run it, wherever its volume is, with the scheduler last."""
+        nodes = holders.eligible(self._nodes_for(version, deployer), self._me, "always")
+        return self.unconfined.candidates(nodes, self._cluster.machine.roster, deployer, version.runtime)
+
+    def _eligible(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
         roster = self._cluster.machine.roster
         choose = holders.eligible_among if version.needs or self._has_ports(version) else holders.eligible
         nodes = choose(self._nodes_for(version, deployer), self._me, self._config.scheduler_works)

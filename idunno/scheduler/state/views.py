@@ -146,6 +146,8 @@ def describe_next(machine: ClusterStateMachine, serving: ModelRecord) -> str:
 
 
 def _no_fit(machine: ClusterStateMachine, record: ModelRecord) -> str:
+    if why := fitting.why_volume_is_away(machine, record.model):
+        return why
     return "" if record.state == "failed" else fitting.why_none(machine.roster, record)
 
 
@@ -153,6 +155,9 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     """The state machine's reason. For a failed model: the workers' errors, each once."""
     if not record.unloaded_by and (why := _no_fit(machine, record)):
         return why
+    volume = machine.volumes.find(record.model)
+    if volume is not None and volume.move_error and record.state == "undeployed" and not record.workers:
+        return f"{record.reason}; its volume could not be moved: see `idunno volume show {record.model}`"
     if record.state != "failed" or not record.failures:
         needs_workers = record.state == "undeployed" and not record.workers
         paused_names = [

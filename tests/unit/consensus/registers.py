@@ -18,7 +18,7 @@ from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core import events as e
 from idunno.consensus.core.quorum import reached
 from idunno.consensus.core.raft import Raft
-from idunno.coordinator.state_machine.voter_policy import voters_of
+from idunno.coordinator.leader.voter_policy import voters_of
 from tests.simulation.checks.linearizable import (
     DONE,
     OPEN,

@@ -8,7 +8,7 @@ import pytest
 
 from idunno.base.ids import NodeId, Term
 from idunno.consensus.core import events as e
-from idunno.coordinator.state_machine.voter_policy import next_change, voters_of
+from idunno.coordinator.leader.voter_policy import next_change, voters_of
 from tests.support.seeds import cases
 from tests.unit.consensus.registers import Registers
 from tests.unit.consensus.world import CONFIG, Store

@@ -284,9 +284,15 @@ def ports_of(record: ModelRecord) -> tuple[int, ...]:
     return tuple(sorted({*record.access.ports, *record.configured.ports}))
 
 
+def own_counts(record: ModelRecord) -> WorkerCounts:
+    return WorkerCounts(record.workers_wanted, record.workers_min, record.workers_max)
+
+
 def counts_of(record: ModelRecord) -> WorkerCounts:
-    """The version's own worker counts, or else those of its name."""
-    own = WorkerCounts(record.workers_wanted, record.workers_min, record.workers_max)
+    """The version's own worker counts, or else those of its name. A volume overrides both."""
+    if record.configured.has_volume:
+        return WorkerCounts()
+    own = own_counts(record)
     return own if any(own) else record.configured.counts
 
 

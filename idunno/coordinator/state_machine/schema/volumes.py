@@ -12,6 +12,8 @@ from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 
 COPIES_KEPT: Final = 3
 COPY_FILES_MAX: Final = 1_000
+DELETIONS_KEPT: Final = 10_000
+"""A holder that has missed more keeps the folder."""
 
 
 class VolumeCopy(Record, frozen=True):
@@ -21,6 +23,7 @@ class VolumeCopy(Record, frozen=True):
     at_ms: int  # that moment, in state machine time
     size: int  # the bytes of the app's files
     files: tuple[str, ...]  # all that it needs below `volume_directory`; copies may share some
+    precedes_rollout: bool = False  # the newest such copy is kept: the new version may damage the files
 
 
 class VolumeRecord(Record, frozen=True):
@@ -125,14 +128,16 @@ COMMANDS: Final = get_args(VolumeCommand)
 class VolumeTable:
     """The names that have a volume."""
 
-    def __init__(self, records: Iterable[VolumeRecord] = (), last_id: int = 0) -> None:
+    def __init__(self, records: Iterable[VolumeRecord] = (), last_id: int = 0, deleted: Iterable[int] = ()) -> None:
         self._records = {record.model: record for record in records}
         self._last_id = last_id
+        self._deleted = tuple(deleted)  # their ids, oldest first
 
     def capture(self) -> Iterator[Row]:
         rows: list[Row] = [
             ("volume", record, 1 + sum(len(one.files) for one in record.copies)) for record in self.records()
         ]
+        rows += [("deleted-volume", one, 1) for one in self._deleted]
         if self._last_id:
             rows.append(("volume-id", self._last_id, 1))
         return iter(rows)
@@ -152,8 +157,12 @@ class VolumeTable:
             raise NotFound(f"{model[:80]!r} has no volume, or has not started with it yet: see `idunno volume ls`")
         return record
 
+    def was_deleted(self, volume: int) -> bool:
+        """A missing record does not prove that: the cluster may be restored from an older state."""
+        return volume in self._deleted
+
     def new_id(self, now_ms: int) -> int:
-        """It follows the time, so that a cluster that is restored to an older state repeats none."""
+        """It follows the time, so that a cluster that is restored from a backup repeats none."""
         self._last_id = max(self._last_id + 1, now_ms)
         return self._last_id
 
@@ -161,4 +170,4 @@ class VolumeTable:
         self._records[record.model] = record
 
     def remove(self, model: str) -> None:
-        del self._records[model]
+        self._deleted = (*self._deleted, self._records.pop(model).id)[-DELETIONS_KEPT:]

@@ -515,6 +515,8 @@ class Registry:
             line = f"{name_of(node)}: {error[:ERROR_MAX]}"
             record = msgspec.structs.replace(record, failures=(*record.failures, line)[-FAILURES_KEPT:])
         is_final = command.is_final and record.before == NEVER_SERVED and all(w.state != "ready" for w in workers)
+        if error and record.configured.has_volume and version == self._models[model].pending:
+            is_final = True  # each further attempt would stop the serving version again
         if is_final:  # other workers would fail too
             record = msgspec.structs.replace(record, workers=tuple(w for w in workers if w.state == "failed"))
         if is_final and is_strict_refusal(error):

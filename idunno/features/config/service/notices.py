@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from idunno.base.text import some_of
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.ownership import owner_of
@@ -36,9 +38,16 @@ def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user
                 f"version {serving.version} was deployed without a network, so a job may still repeat and alter rows "
                 "to check its batching: deploy it again if it writes anything"
             )
+        warnings += _volume_paths(serving, before, machine.configs.of(model))
         notes += _replicas(serving, before, machine.configs.of(model))
     elif machine.configs.of(model):
         notes.append(f"{model} has no version yet: its first deploy gets these settings")
+    if given.volumes:
+        notes.append(
+            f"with a volume, {model} has one process, and is down while its worker is: see `idunno docs volumes`"
+        )
+    if given.volume_size and not machine.configs.of(model).volumes:
+        warnings.append("the size has no effect until `--volume PATH` names what to keep")
     if given.for_code:
         denied = (one for one in machine.registry.versions(model)[1:] if one.denied)
         warnings += [f"version {one.version} cannot serve again, because {one.denied}" for one in denied]
@@ -67,10 +76,21 @@ def _addresses(machine: MachineState, model: str) -> str:
 
 def _unused(serving: ModelRecord, given: ModelConfig) -> Iterator[str]:
     version = f"version {serving.version} is of kind {serving.runtime}"
-    if given.for_code and not runs_code(serving.runtime):
-        yield f"{version}, which runs no code of yours: it does not use {some_of(list(entries(given.for_code)))}"
+    for_code = replace(given.for_code, volumes=given.volumes)
+    if for_code and not runs_code(serving.runtime):
+        yield f"{version}, which runs no code of yours: it does not use {some_of(list(entries(for_code)))}"
     if serving.runtime != WEB and (for_apps := ModelConfig(health=given.health, hosts=given.hosts)):
         yield f"{version}, and no web app: it does not use {some_of(list(entries(for_apps)))}"
+
+
+def _volume_paths(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:
+    if added := [path for path in config.volumes if path not in before.volumes]:
+        yield f"the app restarts, without what it has written to {some_of(added)} outside the volume"
+    if unset := [path for path in before.volumes if path not in config.volumes]:
+        yield (
+            f"what the app writes to {some_of(unset)} no longer lasts; the volume keeps the present files "
+            f"until `idunno volume delete {serving.model}`"
+        )
 
 
 def _replicas(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:

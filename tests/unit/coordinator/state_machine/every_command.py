@@ -4,6 +4,7 @@ from __future__ import annotations
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema import team_commands as team
+from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
@@ -66,6 +67,14 @@ COMMANDS: list[c.Command] = [
     c.JudgeRollout("digits", 2, 0, b"evidence", b"report"),
     c.SetReference("digits", 1, b"profile"),
     SetConfig("digits", ModelConfig(workers=2)),
+    v.OpenVolume("digits", 1, 1),
+    v.RecordCopy("digits", 1, 1, v.VolumeCopy(1, 0, 10, ("index",))),
+    v.ReportVolume("digits", 1, 1, is_full=True),
+    v.AnswerMove("digits", 1, 1, N1),
+    v.ReleaseVolume("digits", 1, 1),
+    v.MoveVolume("digits", 1, 1, N1),
+    v.RestoreVolume("digits", 1, 1, 1),
+    v.DeleteVolume("digits"),
     c.Configure("digits", 1, 2, 0, 1_000, 0, 0),
     c.SetApplication(ApplicationRecord("digits", default="0")),
     c.RemoveApplication("digits"),

@@ -114,6 +114,8 @@ def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -
         "set-secret": "SetSecret",
         "remove-secret": "RemoveSecret",
         "set-config": "SetConfig",
+        "restore-volume": "RestoreVolume",
+        "delete-volume": "DeleteVolume",
     }
 
 

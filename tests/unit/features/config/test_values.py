@@ -12,7 +12,19 @@ from idunno.features.secrets.cli import read_secret
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed, entries, size_bytes
 
 FULL = ModelConfig(
-    {"A": "1", "b.c": ""}, ("S",), (443, 5432), 2 * 10**9, 3, 2, 4, "/up?x=1", ("a.example",), True, True
+    {"A": "1", "b.c": ""},
+    ("S",),
+    (443, 5432),
+    2 * 10**9,
+    3,
+    2,
+    4,
+    "/up?x=1",
+    ("a.example",),
+    True,
+    True,
+    ("app.db", "data"),
+    10**9,
 )
 
 

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.voter_policy import Change, next_change, voters_of
+from idunno.coordinator.leader.voter_policy import Change, next_change, voters_of
 from tests.support.seeds import examples
 
 ALL = [NodeId(name) for name in "abcdefghij"]

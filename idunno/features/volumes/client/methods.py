@@ -1,0 +1,76 @@
+"""Client methods for volumes."""
+
+from __future__ import annotations
+
+import os
+
+from idunno.client.connection.base import TRANSFER_S, Base, new_request
+from idunno.features.volumes import api
+from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
+from idunno.features.volumes.client import volumes_of
+from idunno.scheduler.api.calls import ByModel
+
+
+class Volumes(Base):
+    async def volumes(self) -> list[VolumeInfo]:
+        """List the volumes of your models, without their sizes. Admins get all.
+
+        `set_config` gives a model one: see `idunno docs volumes`.
+
+        >>> {one.model: one.node for one in await cluster.volumes()}
+        """
+        return await volumes_of(self)
+
+    async def volume(self, model: str) -> VolumeInfo:
+        """Return a model's volume, with its size and copies. Raises NotFound, PermissionDenied.
+
+        >>> (await cluster.volume("notes")).copies
+        """
+        return await self._call(api.GET_VOLUME, ByModel(model))
+
+    async def get_volume(self, model: str, folder: str | os.PathLike[str], *, copy: int = 0) -> VolumeCopyInfo:
+        """Save the files of a model's volume in a new or empty folder, and return their copy.
+
+        The worker makes a fresh copy, unless `copy` is the number of a stored one. Raises NotFound,
+        PermissionDenied, Conflict, OSError.
+
+        >>> await cluster.get_volume("notes", "saved")
+        """
+        deadline = self._deadline(TRANSFER_S)
+        stored = await self._call(api.GET_COPY, api.ByCopy(model, copy), deadline)
+        return stored.info
+
+    async def move_volume(self, model: str, to: str | None = None) -> VolumeInfo:
+        """Move a model with its volume to another node, and wait until it serves there.
+
+        No write is lost, and requests wait. Naming its present node calls a move off. Raises
+        NotFound, PermissionDenied, Conflict, ModelFailed.
+
+        >>> (await cluster.move_volume("notes")).node
+        """
+        request = api.Move(model, (await self.volume(model)).epoch, new_request(), to or "")
+        return await self._call(api.MOVE_VOLUME, request, self._deadline(TRANSFER_S))
+
+    async def restore_volume(self, model: str, *, copy: int = 0, dry_run: bool = False) -> VolumeCopyInfo:
+        """Start a model whose volume is lost from its last copy, or from `copy`, and return that.
+
+        Later writes are lost. An admin must have removed the volume's node, and this waits until 35
+        seconds after that. With `dry_run`, nothing changes. Raises NotFound, PermissionDenied,
+        Conflict, ModelFailed.
+
+        >>> (await cluster.restore_volume("notes", dry_run=True)).age_s
+        """
+        request = api.Restore(model, new_request(), copy, dry_run)
+        restored = await self._call(api.RESTORE_VOLUME, request, self._deadline(TRANSFER_S))
+        await self._spread_news()
+        return restored
+
+    async def delete_volume(self, model: str) -> None:
+        """Permanently delete the files and copies of a model's volume.
+
+        If its settings still have paths, the model restarts with a new volume. Raises NotFound,
+        PermissionDenied.
+
+        >>> await cluster.delete_volume("notes")
+        """
+        await self._change_routes(api.DELETE_VOLUME, api.Delete(model, new_request()))

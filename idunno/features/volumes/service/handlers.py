@@ -1,0 +1,153 @@
+"""Serves the RPCs of `idunno volume`, for a name's owners and admins."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, PermissionDenied
+from idunno.base.ids import Index
+from idunno.coordinator.state_machine.ownership import owner_of
+from idunno.coordinator.state_machine.schema.commands import REPEATED_AS
+from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.coordinator.state_machine.schema.volumes import DeleteVolume, RestoreVolume, VolumeRecord
+from idunno.coordinator.state_machine.volume_changes import check_restore, kept_copy
+from idunno.features.volumes import api
+from idunno.features.volumes.core.views import copy_info, state_of, volume_info
+from idunno.features.volumes.service.moves import VolumeMoves
+from idunno.models.hosted.volumes import LEASE_S, VOLUMES_SINCE
+from idunno.node.system.context import NodeContext
+from idunno.scheduler.api.calls import ByModel
+from idunno.scheduler.core.common.paging import page
+from idunno.wire.calls import Actor, Call, Empty, left_s
+
+USAGE_S: Final = 2.0
+RESPONSE_S: Final = 1.0
+"""A wait ends this much before its call, so that the caller learns what it waited for."""
+LEASE_MARGIN_S: Final = 5.0
+"""For a slower clock of the removed holder, and for its process to end."""
+
+
+class VolumeService:
+    """Registers its handlers."""
+
+    def __init__(self, node: NodeContext, moves: VolumeMoves) -> None:
+        self._node, self._machine, self._moves = node, node.machine, moves
+        self._lost_s: dict[tuple[int, int], float] = {}  # by id and epoch: when this node saw the holder removed
+        node.applier.subscribe(self._follow, RosterChanged)
+        node.server.register(api.VOLUMES, self._list)
+        node.server.register(api.GET_VOLUME, self._get)
+        node.server.register(api.GET_COPY, self._copy)
+        node.server.register(api.MOVE_VOLUME, self._move)
+        node.server.register(api.RESTORE_VOLUME, self._restore)
+        node.server.register(api.DELETE_VOLUME, self._delete)
+
+    async def _list(self, call: Call[api.ListVolumes]) -> api.VolumeList:
+        machine, request = await self._node.cluster.read(left_s(call)), call.request
+        models = sorted(one.model for one in machine.volumes.records() if request.model in ("", one.model))
+        owned = (model for model in models if model > request.after and self._is_owner(call.actor, model))
+        return api.VolumeList(*page(map(self._info, owned)))
+
+    async def _get(self, call: Call[ByModel]) -> api.VolumeInfo:
+        volume, size = await self._owned(call), None
+        if volume.holder is not None and state_of(self._machine, volume) in ("ready", "moving"):
+            with suppress(IdunnoError):  # the size is shown as unknown
+                holder = self._node.peers.to(volume.holder)
+                size = (await holder.call(api.HOLDER_USAGE, call.request, timeout_s=USAGE_S)).size
+        return self._info(volume.model, size)
+
+    async def _copy(self, call: Call[api.ByCopy]) -> api.StoredCopy:
+        volume = await self._owned(call)
+        if not call.request.copy and volume.is_open:  # else nothing was written since its last copy
+            await self._copy_now(volume, left_s(call))
+            volume = await self._owned(call)
+        copy = kept_copy(volume, call.request.copy or volume.source)
+        return api.StoredCopy(copy_info(copy, self._node.now_ms()), list(copy.files))
+
+    async def _copy_now(self, volume: VolumeRecord, timeout_s: float) -> None:
+        """Raises Conflict."""
+        refusal = f"{volume.holder_name} cannot make a fresh copy"
+        instead = f"`--copy {volume.source}` gets the last one" if volume.source else "see `idunno volume ls`"
+        state = state_of(self._machine, volume)
+        if volume.holder is None or state in ("away", "lost"):
+            raise Conflict(f"{refusal}, because the volume is {state}: {instead}")
+        try:
+            await self._node.peers.to(volume.holder).call(api.HOLDER_COPY, ByModel(volume.model), timeout_s=timeout_s)
+        except IdunnoError as error:
+            raise Conflict(f"{refusal} ({error}): {instead}") from None
+
+    async def _move(self, call: Call[api.Move]) -> api.VolumeInfo:
+        return await self._node.cluster.respond_at_leader(api.MOVE_VOLUME, call, partial(self._move_here, call))
+
+    async def _move_here(self, call: Call[api.Move], timeout_s: float) -> api.VolumeInfo:
+        request, end_s = call.request, _now_s() + timeout_s - RESPONSE_S
+        volume = await self._owned(call)
+        node = self._machine.roster.resolve(request.node).node if request.node else None
+        if volume.epoch == request.epoch:
+            await self._moves.begin(volume, node, call.actor)
+        is_there = node is not None and node == volume.holder
+        await self._moves.wait_until_open(volume.model, volume.epoch if is_there else request.epoch + 1, end_s)
+        await self._moves.wait_until_serving(volume.model, end_s)
+        return self._info(volume.model)
+
+    async def _restore(self, call: Call[api.Restore]) -> api.VolumeCopyInfo:
+        request, end_s = call.request, _now_s() + left_s(call) - RESPONSE_S
+        volume = await self._owned(call)
+        if self._machine.recent.has(REPEATED_AS[RestoreVolume], volume.model, call.actor.name, request.request):
+            copy = kept_copy(volume, request.copy or volume.source)
+        else:
+            copy = check_restore(self._machine, volume, request.copy)
+        if not request.dry_run:
+            await self._outlast_lease(volume, end_s)
+            command = RestoreVolume(volume.model, volume.id, volume.epoch, copy.number)
+            await self._node.cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
+            await self._node.cluster.read(left_s(call))
+            await self._moves.wait_until_serving(volume.model, end_s)
+        return copy_info(copy, self._node.now_ms())
+
+    async def _outlast_lease(self, volume: VolumeRecord, end_s: float) -> None:
+        """A removed holder may be cut off, and still serve. Its last confirmed read began before
+        the removal, and so before this node saw that. Raises DeadlineExceeded."""
+        self._note_losses()
+        if (lost_s := self._lost_s.get((volume.id, volume.epoch))) is None:
+            return
+        wait_s = lost_s + LEASE_S + LEASE_MARGIN_S - _now_s()
+        if _now_s() + wait_s > end_s:
+            raise DeadlineExceeded(f"{volume.holder_name} may run the app for {wait_s:.0f} s more: try again then")
+        await asyncio.sleep(max(0.0, wait_s))
+
+    def _follow(self, index: Index, effect: Effect) -> None:
+        self._note_losses()
+
+    def _note_losses(self) -> None:
+        lost = [(one.id, one.epoch) for one in self._machine.volumes.records() if self._machine.is_lost(one)]
+        self._lost_s = {key: self._lost_s.get(key, _now_s()) for key in lost}
+
+    async def _delete(self, call: Call[api.Delete]) -> Empty:
+        machine = await self._node.cluster.read(left_s(call))
+        machine.roster.require_version(VOLUMES_SINCE, "a volume")
+        command = DeleteVolume(call.request.model)
+        await self._node.cluster.propose(
+            command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
+        )
+        return Empty()
+
+    async def _owned(self, call: Call[Any]) -> VolumeRecord:
+        """The volume that the request names. Raises NotFound, PermissionDenied."""
+        volume = (await self._node.cluster.read(left_s(call))).volumes.get(call.request.model)
+        if not self._is_owner(call.actor, volume.model):
+            raise PermissionDenied(f"only the owners of {volume.model} and admins may use its volume: ask one")
+        return volume
+
+    def _is_owner(self, actor: Actor, model: str) -> bool:
+        return self._machine.shares.allows(actor, MODEL, model, owner_of(self._machine, MODEL, model))
+
+    def _info(self, model: str, size: int | None = None) -> api.VolumeInfo:
+        return volume_info(self._machine, self._machine.volumes.get(model), self._node.now_ms(), size)
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
