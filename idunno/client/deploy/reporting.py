@@ -51,7 +51,8 @@ async def report_version(
         old = await stored_signature(client, model, before, deadline)
         if old is not None and (text := vectors_notice(model, before, old, info.version, signature)):
             listener.warn(text)
-    _report_replay(info, before, rollout, listener)
+    if not plan.spec.config.volumes:  # a replay would write to them
+        _report_replay(info, before, rollout, listener)
     if not plan.source.checks and (text := _untried_notice(info, signature, plan.spec)):
         listener.inform(_health_notice(info, plan.spec) or text)
 

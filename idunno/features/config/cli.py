@@ -9,9 +9,10 @@ import click
 
 from idunno.cli.common import project_options, render
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, repeated
-from idunno.cli.common.running import note, result, work
+from idunno.cli.common.running import agree, can_ask, note, result, work
 
 if TYPE_CHECKING:
+    from idunno.client.api import Cluster
     from idunno.features.config.api import ConfigInfo, Setting
 
 
@@ -72,6 +73,8 @@ def config(model: str, **options: Unpack[_Changes]) -> None:
     command waits for that. A flag of `deploy` overrides a setting for that version.
     """
     changes = cast(_Changes, {name: value for name, value in options.items() if value})
+    if "volumes" in changes and can_ask():
+        work(lambda cluster: _confirm_loss(cluster, model))
     if changes:
         info = work(lambda cluster: cluster.set_config(model, told=note, **changes))
     else:
@@ -79,6 +82,17 @@ def config(model: str, **options: Unpack[_Changes]) -> None:
     result(info, lambda: _show(info))
     if info.failures:
         note(f"warning: not all of this applies: {info.failures[0]}")
+
+
+async def _confirm_loss(cluster: Cluster, model: str) -> None:
+    """Users ask for a volume when they hear of changed files, and those are not taken over."""
+    from idunno.features.refusals.client import warn_of_changed_files
+
+    warnings: list[str] = []
+    await warn_of_changed_files(cluster, model, warnings.append)
+    if warnings:
+        note("\n".join(warnings))
+        agree(f"A new path is filled from the project. Restart {model} without these changes?")
 
 
 def _show(info: ConfigInfo) -> None:

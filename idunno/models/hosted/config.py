@@ -133,8 +133,8 @@ def without(config: ModelConfig, key: str) -> ModelConfig:
         return replace(config, **{field: {one: text for one, text in value.items() if one != item}})
     if isinstance(value, tuple):
         item = normal_host(item) if field == "hosts" else item
-        item = normal_path(item) if field == "volumes" else item
-        return replace(config, **{field: tuple(one for one in value if str(one) != item)})
+        item = normal_path(item.rstrip("/")) if field == "volumes" else item
+        return replace(config, **{field: tuple(one for one in value if str(one).removesuffix("/") != item)})
     raise InvalidArgument(f"{KEYS[field]} has only one value: write {KEYS[field]}, not {key[:80]!r}")
 
 

@@ -24,10 +24,12 @@ _KERNEL_FOLDERS: Final = ("/proc/", "/sys/", "/dev/")
 
 
 def normal_path(path: str) -> str:
-    """A path in its stored form: `./data/` is `data`."""
+    """A path in its stored form: `./data/` is `data`. A final slash stays where it tells a folder
+    from a file, as in `index.faiss/`."""
     parts = [part for part in path.split("/") if part not in ("", ".")]
     root = "/" if path.startswith("/") else ""
-    return root + "/".join(parts) or "."
+    end = "/" if path.endswith("/") and PurePosixPath(path).suffix else ""
+    return root + "/".join(parts) + end or "."
 
 
 def check_volume(paths: Sequence[str], size: int) -> None:
@@ -37,21 +39,24 @@ def check_volume(paths: Sequence[str], size: int) -> None:
     for path in paths:
         _check_path(path)
     for outer, inner in permutations(paths, 2):
-        if inner.startswith(f"{outer}/"):
+        if inner.startswith(outer.removesuffix("/") + "/"):
             raise InvalidArgument(f"{inner} lies within {outer}: give the volume only one of them")
     if size and not SIZE_MIN <= size <= SIZE_MAX:
         raise InvalidArgument(f"{size:,} bytes are no size of a volume: write one from 1MB to 1TB")
 
 
 def _check_path(path: str) -> None:
-    if path in (".", "/"):
-        raise InvalidArgument("a volume cannot have the whole project: name the folder or file that the app writes")
+    if path in (".", "/", "~"):
+        raise InvalidArgument(
+            "a volume cannot have the whole project or home: name the folder or file that the app writes"
+        )
     has_odd_character = any(character < " " or character in ":,\\\x7f" for character in path)
-    is_plain = path == normal_path(path) and ".." not in PurePosixPath(path).parts and not path.startswith("~")
+    is_others_home = path.startswith("~") and not path.startswith("~/")
+    is_plain = path == normal_path(path) and ".." not in PurePosixPath(path).parts and not is_others_home
     if has_odd_character or not is_plain or len(path.encode()) > PATH_BYTES_MAX:
         raise InvalidArgument(
-            f"{path[:80]!r} is no path for a volume: write one as the app sees it, such as data or /app/data, "
-            f"in at most {PATH_BYTES_MAX} bytes, and without `..`, `~`, colons, commas or backslashes"
+            f"{path[:80]!r} is no path for a volume: write one as the app sees it, such as data, ~/data or /app/data, "
+            f"in at most {PATH_BYTES_MAX} bytes, and without `..`, colons, commas or backslashes"
         )
     if f"{path}/".startswith(_KERNEL_FOLDERS):
         raise InvalidArgument(f"{path} belongs to the kernel: name the folder or file that the app writes")

@@ -12,10 +12,11 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema import team_commands as team
+from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
-from idunno.coordinator.state_machine.schema.names import output_name
+from idunno.coordinator.state_machine.schema.names import output_name, volume_directory
 from idunno.coordinator.state_machine.schema.records import (
     STATE_MACHINE_VERSION,
     STATE_MACHINE_VERSION_MIN,
@@ -26,7 +27,7 @@ from idunno.coordinator.state_machine.schema.retention_commands import RetainJob
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.models.hosted.config import ModelConfig
-from idunno.wire.calls import Actor
+from idunno.wire.calls import Actor, Role
 from tests.support.state_machine import (
     ADMIN,
     ALICE,
@@ -110,6 +111,30 @@ def _story(rng: random.Random, world: World, job: str) -> None:
         for _ in range(2):
             world.now_ms += rng.randrange(10)
             world.apply(command, actor, f"{job}-{type(command).__name__}")
+    if world.machine.roster.machine_version >= 9:
+        _volume_story(world, files)
+
+
+def _volume_story(world: World, files: tuple[ModelFile, ...]) -> None:
+    """It leaves a volume with a copy, which the next story deletes."""
+    present = list(world.machine.roster.present_nodes())
+    world.apply(v.DeleteVolume("kept"), ADMIN)
+    world.apply(SetConfig("kept", ModelConfig(volumes=("data",))), ALICE)
+    world.apply(c.Deploy("kept", "onnx", files, 0, 0, 1_000, 0, 0, tuple(present)), ALICE)
+    if (volume := world.machine.volumes.find("kept")) is None:
+        return
+    now, name = ("kept", volume.id, volume.epoch), volume_directory("kept", volume.id) + "1"
+    for command in (
+        v.OpenVolume(*now),
+        c.PutSmall(name, name, small_block(b"copy").block, b"copy"),
+        v.RecordCopy(*now, v.VolumeCopy(1, world.now_ms, 4, (name,))),
+        v.ReportVolume(*now, is_full=True),
+        v.MoveVolume(*now, present[-1]),
+        v.AnswerMove(*now, present[-1]),
+        v.ReleaseVolume(*now),
+        v.RestoreVolume("kept", volume.id, volume.epoch + 1, 1),
+    ):
+        world.apply(command, Actor(present[0], Role.NODE))
 
 
 def _team_steps(job: str) -> list[tuple[c.Command, Actor]]:

@@ -16,8 +16,10 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.features.config import api
 from idunno.features.config.api import ConfigInfo
+from idunno.features.config.client import config_of
 from idunno.features.config.client.sources import config_info
 from idunno.features.config.core import CONFIG
+from idunno.features.refusals.client import warn_of_changed_files
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
@@ -111,6 +113,8 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
     model = check_label("model", change.model)
     _check_types(change.given)
     await client._check_upgraded(CONFIG_SINCE, "a setting of a name")
+    if change.given.volumes and set(change.given.volumes) - set((await config_of(client, model)).volumes):
+        await warn_of_changed_files(client, model, told or log.warning)
     done = await client._change_routes(api.SET_CONFIG, change)
     info = await config_info(client, model)
     for text in done.notes:

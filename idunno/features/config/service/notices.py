@@ -38,7 +38,7 @@ def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user
                 f"version {serving.version} was deployed without a network, so a job may still repeat and alter rows "
                 "to check its batching: deploy it again if it writes anything"
             )
-        warnings += _volume_paths(serving, before, machine.configs.of(model))
+        warnings += _unset_paths(serving, before, machine.configs.of(model))
         notes += _replicas(serving, before, machine.configs.of(model))
     elif machine.configs.of(model):
         notes.append(f"{model} has no version yet: its first deploy gets these settings")
@@ -83,9 +83,7 @@ def _unused(serving: ModelRecord, given: ModelConfig) -> Iterator[str]:
         yield f"{version}, and no web app: it does not use {some_of(list(entries(for_apps)))}"
 
 
-def _volume_paths(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:
-    if added := [path for path in config.volumes if path not in before.volumes]:
-        yield f"the app restarts, without what it has written to {some_of(added)} outside the volume"
+def _unset_paths(serving: ModelRecord, before: ModelConfig, config: ModelConfig) -> Iterator[str]:
     if unset := [path for path in before.volumes if path not in config.volumes]:
         yield (
             f"what the app writes to {some_of(unset)} no longer lasts; the volume keeps the present files "

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+from pathlib import Path
 
-from idunno.client.connection.base import TRANSFER_S, Base, new_request
+from idunno.base.text import escaped, some_of
+from idunno.client.connection.base import TRANSFER_S, Base, log, new_request
 from idunno.features.volumes import api
 from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
 from idunno.features.volumes.client import volumes_of
+from idunno.features.volumes.client.download import check_empty, download
 from idunno.scheduler.api.calls import ByModel
 
 
@@ -36,8 +40,11 @@ class Volumes(Base):
 
         >>> await cluster.get_volume("notes", "saved")
         """
+        await asyncio.to_thread(check_empty, Path(folder))
         deadline = self._deadline(TRANSFER_S)
         stored = await self._call(api.GET_COPY, api.ByCopy(model, copy), deadline)
+        if left_out := await download(self, stored.files, Path(folder), deadline):
+            log.warning("warning: these links lead out of the volume, and are left out: %s", escaped(some_of(left_out)))
         return stored.info
 
     async def move_volume(self, model: str, to: str | None = None) -> VolumeInfo:

@@ -75,7 +75,7 @@ class VolumeMoves:
             await self.wait_until_open(held[0].model, held[0].epoch + 1, end_s)
 
     async def wait_until_open(self, model: str, epoch: int, end_s: float) -> None:
-        """Until a holder has the files of this epoch. Raises Conflict, NotFound, DeadlineExceeded."""
+        """Until this epoch is open. Raises Conflict, NotFound, DeadlineExceeded."""
         show = f"see `idunno volume show {model}`"
         while (volume := self._machine.volumes.get(model)).epoch < epoch or not volume.is_open:
             if volume.epoch < epoch and volume.target is None:

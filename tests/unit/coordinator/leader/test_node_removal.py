@@ -21,6 +21,10 @@ from tests.unit.coordinator.fakes import FakeCall, FakeCluster, FakeNode
 CA_PEM, CA_KEY_PEM = make_ca()
 
 
+async def no_volumes(node: NodeId, timeout_s: float) -> None:
+    raise AssertionError("no node holds a volume")
+
+
 async def nothing_to_move(node: object) -> str:
     return ""
 
@@ -42,7 +46,14 @@ def cluster(told: list[str] | None = None, drained: Drained | None = None) -> Fa
     for name, there in made.nodes.items():
         CoordinatorService(there.coordinator, there, ca_pem=CA_PEM, ca_key_pem=lambda: CA_KEY_PEM)
         elector = cast(Any, Elector(told if told is not None else []))
-        Departures(there.coordinator, elector, made.peers(name), there, drained=drained or nothing_to_move)
+        Departures(
+            there.coordinator,
+            elector,
+            made.peers(name),
+            there,
+            move_volumes=no_volumes,
+            drained=drained or nothing_to_move,
+        )
     made.lead(N1)
     return made
 
@@ -105,7 +116,9 @@ def test_what_takes_too_long_is_named_before_whoever_asked_has_given_up() -> Non
 
     async def run() -> None:
         there = cluster().nodes[N1]
-        departures = Departures(there.coordinator, cast(Any, Elector([])), cast(Any, None), there, drained=never)
+        departures = Departures(
+            there.coordinator, cast(Any, Elector([])), cast(Any, None), there, move_volumes=no_volumes, drained=never
+        )
         async with asyncio.timeout(0.2):
             with pytest.raises(DeadlineExceeded, match="n2 still holds copies that other nodes lack"):
                 await departures._take_out(N2, "r1", ADMIN, 0.2, leave=True)
@@ -146,7 +159,12 @@ async def test_a_node_that_asked_for_its_own_leaving_hears_of_it_though_its_call
 async def test_a_node_that_is_told_that_it_has_left_answers_whoever_asked_it_to() -> None:
     world = cluster()
     departures = Departures(
-        world.nodes[N3].coordinator, cast(Any, Elector([])), world.peers(N3), world.nodes[N3], drained=nothing_to_move
+        world.nodes[N3].coordinator,
+        cast(Any, Elector([])),
+        world.peers(N3),
+        world.nodes[N3],
+        move_volumes=no_volumes,
+        drained=nothing_to_move,
     )
     asked = asyncio.Event()
 

@@ -12,29 +12,19 @@ from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.hand_over import public_owners
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.records import counts_of, has_one_process, ports_of
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
 from idunno.features.owners.core import of_revocation
 from idunno.models.hosted.access import NO_ACCESS, Access
-from idunno.models.hosted.config import ModelConfig
 from idunno.wire.calls import Actor, Role
 from tests.support.seeds import seeds
 from tests.support.state_machine import ALICE, BOB, N1, SYSTEM, World, machine_from, snapshot_of, user
+from tests.unit.features.config.support import TO_BOB, change, refused, serving, team
 from tests.unit.features.secrets.versions import MODEL, ROOT, TOKEN, deploy, given, set_up
 
 CARA = Actor("cara", Role.USER)
 ALL = Access(("TOKEN",), (5432,), ("A",))
-TO_BOB = Transfer(MODEL, "alice", "bob")
-
-
-def team(world):
-    for number, name in enumerate(("alice", "bob", "cara")):
-        world.do(c.AddUser(user(name, i=60 + number), "t-user"), SYSTEM)
-    world.do(SetSecret("TOKEN", b"of alice"))
-    world.do(c.GrantPorts("alice", (443, 5432)), ROOT)
-    return world
 
 
 @pytest.fixture
@@ -42,20 +32,8 @@ def world():
     return team(World.newest())
 
 
-def change(*unset, model="m", sealed=None, **fields):
-    return SetConfig(model, ModelConfig(secrets=tuple(sealed or ()), **fields), unset, sealed or {})
-
-
-def serving(world):
-    return world.machine.registry.get("m")
-
-
 def of_name(world):
     return [one.sealed for one in world.machine.secrets.of_name("m", world.machine.configs.of("m"))]
-
-
-def refused(world, command, actor=ALICE):
-    return type(world.apply(command, actor).error)
 
 
 def test_settings_outlast_deploys_rollbacks_and_snapshots_but_no_undeploy(world):

@@ -1,0 +1,12 @@
+"""The drill of a volume, in a container."""
+
+import pytest
+
+from tests.cluster.volumes.drill import Drill
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.mark.timeout(900)
+def test_no_acknowledged_row_is_lost_and_there_is_one_writer(tmp_path, web):
+    Drill(tmp_path, web).run()
