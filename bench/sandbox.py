@@ -23,7 +23,7 @@ from job_clusters import cluster_of, run
 
 from idunno.ipc.control import Load, Run
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.child.factory import ChildFactory
 from idunno.worker.hosting.runner import ProcessRole
 from idunno.worker.tasks.scorers import INLINE_BYTES_MAX
 

@@ -42,13 +42,13 @@ class Entry(NamedTuple):
     target: str = ""  # of a link; of a hard link, the path of an earlier file
 
 
-def write_entry(output: BinaryIO, entry: Entry, pieces: Iterable[tuple[int, bytes]] = ()) -> None:
+def encoded(entry: Entry, pieces: Iterable[tuple[int, bytes]] = ()) -> Iterator[bytes]:
     """`pieces`: the data of a file, by offset."""
-    output.write(json.dumps(entry).encode() + b"\n")
+    yield json.dumps(entry).encode() + b"\n"
     if entry.kind == FILE:
         for offset, data in pieces:
-            output.write(_PIECE.pack(offset, len(data)) + data)
-        output.write(_PIECE.pack(0, 0))
+            yield _PIECE.pack(offset, len(data)) + data
+        yield _PIECE.pack(0, 0)
 
 
 def extract(source: BinaryIO, folder: str | Path) -> list[str]:

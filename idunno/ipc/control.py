@@ -62,7 +62,14 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     variables: dict[str, str] = {}
     health: str = ""  # the path that a web app must pass, now and periodically
     hosts: tuple[str, ...] = ()  # for idunno's own requests to a web app that rejects localhost
+    volume: str = ""  # the folder to which the process links `volume_paths`
+    volume_paths: tuple[str, ...] = ()
     offline: dict[str, str] = {}  # the default variables of a version with fetched files
+
+    @property
+    def may_write(self) -> bool:
+        """Whether a made-up row could leave a trace, in a server or a volume."""
+        return self.has_effects or bool(self.volume)
 
     @property
     def secret_values(self) -> list[str]:

@@ -96,6 +96,7 @@ from idunno.worker.datasets.inspector import Inspector
 from idunno.worker.datasets.run import Runs
 from idunno.worker.datasets.source import Inspectors
 from idunno.worker.health.healer import Healer
+from idunno.worker.hosting.volume_access import VolumeAccess
 from idunno.worker.proofs import Proofs
 from idunno.worker.tasks.warm_up import WarmUps
 
@@ -287,7 +288,8 @@ class Parts:
         self.model_logs = ModelLogService(self.context, secrets.to_mask)
         ConfigService(self.context, secrets, lambda *key: self.agent.host(*key))
         unconfined = self.user_code.of_models.unconfined if self.user_code.of_models else ""
-        settings = ClusterSettings(self.context, secrets, lambda *key: self.agent.host(*key), unconfined)
+        volumes = self.user_code.volumes or VolumeAccess()
+        settings = ClusterSettings(self.context, secrets, lambda *key: self.agent.host(*key), unconfined, volumes)
         self.agent: Agent = Agent(
             me,
             self.boot,

@@ -49,8 +49,8 @@ from idunno.node.system.sync_latency import SyncLatency
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.certificates import client_context, server_context
+from idunno.worker.child.factory import ChildFactory
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.process import ChildFactory
 from idunno.worker.hosting.runner import RunnerFactory
 
 DATA_THREADS = 4

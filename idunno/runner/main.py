@@ -209,7 +209,7 @@ class ModelRunner:
                 case Replay():
                     return replay(self.model(), request.record)
                 case SelfTest():
-                    is_called = self_test(self.model(), Path(self._loaded.folder), has_effects=self._loaded.has_effects)
+                    is_called = self_test(self.model(), Path(self._loaded.folder), has_effects=self._loaded.may_write)
                     return SelfTested(is_called or self.health_path is not None)
                 case Stop():
                     raise AssertionError("a stop has no response")
@@ -246,6 +246,10 @@ class ModelRunner:
     def _load(self, request: Load) -> Loaded:
         asked_s = time.monotonic()
         variables = _container_variables(request)
+        if variables is None and request.volume:
+            from idunno.runner.volume import link_volume  # few models need it
+
+            link_volume(request)
         if variables is None:
             _prepare(request)
         began_s = _unhindered_s()
@@ -260,7 +264,7 @@ class ModelRunner:
             request.threads,
             request.signature,
             prove=request.prove,
-            has_effects=request.has_effects,
+            has_effects=request.may_write,
             hosts=request.hosts,
             health=request.health,
             variables=variables,

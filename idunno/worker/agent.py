@@ -168,7 +168,7 @@ class Agent:
         settings: SettingsSource | None = None,
         runs: Runs | None = None,
     ) -> None:
-        self._settings = settings
+        self._settings = settings or SettingsSource()
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self.code, self._mismatched = files, code or ModelCode(), mismatched

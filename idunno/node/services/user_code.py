@@ -18,6 +18,7 @@ from idunno.node.directory.config import NodeConfig, parse_size
 from idunno.node.members.introduction import Introduction
 from idunno.node.services.container_support import ContainerCheck
 from idunno.node.services.container_survey import ContainerSurvey
+from idunno.node.services.held_volumes import HeldVolumes
 from idunno.node.system.context import NodeContext
 from idunno.node.system.memory import Memory
 from idunno.sandbox.host.limits import Limits
@@ -75,6 +76,7 @@ class UserCode:
         self._images: Images | None = None
         self._fetched: FetchedStore | None = None
         self.containers: ContainerCheck | None = None
+        self.volumes = None if sandboxes is None else HeldVolumes(node, sandboxes.directory)
         if sandboxes is not None:
             self.containers = ContainerCheck(
                 node, introduction, config.containers, _why_no_containers, lambda: sandboxes.podman.trial()
@@ -103,6 +105,8 @@ class UserCode:
             node.applier.subscribe(self._follow, VersionMade, RosterChanged)
 
     def start(self) -> None:
+        if self.volumes is not None:
+            self.volumes.open()
         if self.containers is not None:
             self.containers.start()
         if self._sandboxes is not None:
@@ -118,6 +122,8 @@ class UserCode:
 
     async def stop(self) -> None:
         await self._tasks.end()
+        if self.volumes is not None:
+            await self.volumes.close()
         if self.containers is not None:
             await self.containers.stop()
         for trainer in self._trainers:

@@ -74,13 +74,15 @@ def confine(
     listed: Iterable[str],
     write: str,
     network: bool,
+    volume: str = "",
     ports: Sequence[int] = (),
     listens: bool = False,
     devices: Sequence[str] = (),
     is_nvidia: bool = False,
 ) -> None:
     """Restrict this process to reading below `read`, listing names below `listed`, and writing
-    below `write`. `listens`: it may listen on a Unix socket there. `devices`: the files of its GPU,
+    below `write` and `volume`.
+    `listens`: it may listen on a Unix socket there. `devices`: the files of its GPU,
     which `is_nvidia` if it has NVIDIA's own driver. `ports`: it may connect over TCP, only to
     these. Raises OSError; the process must then end."""
     if len(os.listdir("/proc/self/task")) != 1:
@@ -89,7 +91,7 @@ def confine(
     _restrict(
         read,
         listed,
-        write,
+        [write, volume] if volume else [write],
         _DENIED_RIGHTS & ~_MAKE_SOCKET if listens else _DENIED_RIGHTS,
         _gpu_rules(devices, is_nvidia=is_nvidia),
         ports,
@@ -150,7 +152,7 @@ def _gpu_rules(devices: Sequence[str], *, is_nvidia: bool) -> list[tuple[str, in
 def _restrict(
     read: Iterable[str],
     listed: Iterable[str],
-    write: str,
+    write: Iterable[str],
     denied: int,
     more: Iterable[tuple[str, int]],
     ports: Sequence[int],
@@ -164,7 +166,7 @@ def _restrict(
     rules = [
         *((path, _READ_FILE | _READ_DIR) for path in (*read, "/proc/self")),
         *((path, _READ_DIR) for path in listed),
-        (write, all_rights & ~denied),
+        *((path, all_rights & ~denied) for path in write),
         (os.devnull, _READ_FILE | _WRITE_FILE),
         *((path, rights & all_rights) for path, rights in more),
     ]

@@ -19,12 +19,13 @@ import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import idunno
 from idunno.base.errors import ModelFailed
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import UsageFile
+from idunno.sandbox.volumes.layout import VolumeMount
 
 KILLED: Final = 128 + signal.SIGKILL
 _LISTENING: Final = "0A"
@@ -41,6 +42,7 @@ class ContainerPlan(NamedTuple):
     ports: Sequence[int]  # the granted ones
     usage: int  # the descriptor of its UsageFile
     nice: int
+    volume: Sequence[Any] = ()  # its VolumeMount
 
 
 class Start(NamedTuple):
@@ -119,7 +121,8 @@ def join(plan: ContainerPlan) -> None:
     ours, theirs = socket.socketpair()
     with theirs:
         command = helper_command("supervisor", json.dumps(plan))
-        supervisor = subprocess.Popen(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, pass_fds=[plan.usage])
+        inherited = [plan.usage, VolumeMount(*plan.volume).lock] if plan.volume else [plan.usage]
+        supervisor = subprocess.Popen(command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, pass_fds=inherited)
     _, descriptors, _, _ = socket.recv_fds(ours, 1, 2)
     if not descriptors:
         raise SystemExit(supervisor.wait() or 1)  # it has printed why

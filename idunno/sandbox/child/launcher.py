@@ -59,6 +59,8 @@ class Plan(NamedTuple):
     """The descriptor for `hand_over_connects`."""
     container: tuple[Any, ...] = ()
     """The ContainerPlan of a process with a container, in whose network it then is."""
+    volume: str = ""
+    """As in `confine`."""
 
 
 def launch() -> None:
@@ -101,6 +103,7 @@ def launch() -> None:
             read=plan.read,
             listed=plan.listed,
             write=plan.write,
+            volume=plan.volume,
             network=plan.network,
             ports=plan.ports,
             listens=plan.listens,

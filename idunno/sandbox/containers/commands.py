@@ -42,7 +42,7 @@ def _trial(users: Users, scratch: str) -> None:
             raise OSError(f"a test container ended with exit status {status}")
 
 
-def _remove(folder: str) -> None:
+def remove_folder(folder: str) -> None:
     for _ in range(REMOVALS_MAX):
         done = subprocess.run(["rm", "-rf", "--", folder], capture_output=True, check=False)
         if not done.returncode:
@@ -61,6 +61,6 @@ def main(parent: str, job: str, scratch: str, *arguments: str) -> None:
         try:
             _JOBS[job](users, scratch, *arguments)
         finally:
-            _remove(scratch)
+            remove_folder(scratch)
     except OSError as error:
         sys.exit(str(error))

@@ -15,9 +15,10 @@ from typing import Final, NamedTuple
 from idunno.sandbox.child.container import KILLED
 from idunno.sandbox.containers import network
 from idunno.sandbox.containers.configuration import Storage, error_in
-from idunno.sandbox.containers.enclosure import HOME, IMAGES, Enclosure, Mount
+from idunno.sandbox.containers.enclosure import HOME, IMAGES, VOLUME, Enclosure, Mount
 from idunno.sandbox.containers.layer_links import link_layers
 from idunno.sandbox.containers.users import Users
+from idunno.sandbox.volumes.layout import VolumeMount
 
 NAME: Final = "idunno-own-container"
 TASKS_MAX: Final = 4_096
@@ -31,6 +32,8 @@ _FIRST_PID: Final = f"{HOME}/first.pid"
 _VARIABLE_NAME: Final = re.compile(r"[\w.-]+")
 _UNMAPPED_USER: Final = re.compile(r"(setup user|set[ug]id|setgroups).*(invalid argument|unmapped)")
 _ROOT: Final = f"{HOME}/storage"
+NEVER_STARTED: Final = ("--pull=never", "--network=none", "--image-volume=ignore", "--entrypoint=none")
+"""The options for a container of which only the files are read."""
 _OPTIONS: Final = (
     f"--name={NAME}",
     "--log-driver=passthrough",
@@ -55,14 +58,21 @@ class ImageSettings(NamedTuple):
 
     volumes: Sequence[str] = ()
     has_stop_signal: bool = False
+    user: str = ""
+    home: str = ""  # its own value of $HOME
+    working_directory: str = "/"
+    command: Sequence[str] = ()
 
 
-def enclosure_for(users: Users, scratch: str, images: str = "") -> Enclosure:
+def enclosure_for(users: Users, scratch: str, images: str = "", volume: VolumeMount | None = None) -> Enclosure:
     """Of all that Podman writes, only the container's layer is on the disk. Raises OSError."""
     layer = Mount(scratch, f"{_ROOT}/overlay", is_writable=True)
     if not images:
         return Enclosure(users, [layer], Storage(_ROOT))
-    enclosure = Enclosure(users, [layer, Mount(images, IMAGES)], Storage(_ROOT, read_only=(IMAGES,)))
+    mounts = [layer, Mount(images, IMAGES)]
+    if volume is not None:
+        mounts.append(Mount(volume.files, VOLUME, is_writable=True, lock=volume.lock))
+    enclosure = Enclosure(users, mounts, Storage(_ROOT, read_only=(IMAGES,)))
     link_layers(enclosure, _ROOT)
     return enclosure
 
@@ -86,7 +96,15 @@ def run_options(
 
 def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
     settings = json.loads(enclosure.podman("image", "inspect", "--format={{json .Config}}", "--", image))
-    return ImageSettings(list(settings.get("Volumes") or ()), settings.get("StopSignal", "SIGTERM") != "SIGTERM")
+    homes = [one.removeprefix("HOME=") for one in settings.get("Env") or () if one.startswith("HOME=")]
+    return ImageSettings(
+        volumes=list(settings.get("Volumes") or ()),
+        has_stop_signal=settings.get("StopSignal", "SIGTERM") != "SIGTERM",
+        user=settings.get("User") or "",
+        home=homes[-1] if homes else "",
+        working_directory=settings.get("WorkingDir") or "/",
+        command=[*(settings.get("Entrypoint") or ()), *(settings.get("Cmd") or ())],
+    )
 
 
 def make_folders(enclosure: Enclosure, folders: Sequence[str]) -> None:

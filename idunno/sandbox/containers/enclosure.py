@@ -18,6 +18,7 @@ HOME: Final = "/run/idunno"
 """Podman's home in the enclosure. It is in memory, except for the folders mounted below it."""
 IMAGES: Final = f"{HOME}/images"
 GIVEN: Final = f"{HOME}/given"
+VOLUME: Final = f"{HOME}/volume"
 TEMPORARY: Final = f"{HOME}/tmp"
 _TMPFS: Final = "size=64m,mode=755"
 _NAMESPACES: Final = {"user": "user", "mount": "mnt", "net": "net", "ipc": "ipc", "pid": "pid_for_children"}
@@ -35,6 +36,7 @@ class Mount(NamedTuple):
     source: str
     target: str
     is_writable: bool = False
+    lock: int | None = None  # of a volume, which exists and keeps its owner
 
 
 class Enclosure:
@@ -47,16 +49,21 @@ class Enclosure:
         os.umask(0o022)
         install_filter(system_calls.container_program(os.uname().machine))
         for mount in mounts:
-            if mount.is_writable:
+            if mount.is_writable and mount.lock is None:
                 os.makedirs(os.path.dirname(mount.source), 0o700, exist_ok=True)
                 os.makedirs(mount.source, 0o700, exist_ok=True)
                 os.chown(mount.source, users.root_id, users.root_id)
+        # Process 1 closes its files before the others have ended, but `unshare` outlasts them all.
+        # In a group of its own, it is not killed with the runner, and ends with its input.
+        locks = [mount.lock for mount in mounts if mount.lock is not None]
         self._process = subprocess.Popen(
             ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--ipc", *WAIT],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=self._variables,
+            pass_fds=locks,
+            process_group=0 if locks else None,
             preexec_fn=lambda: _prepare(users, mounts, storage),
         )
         await_pid(self._process)

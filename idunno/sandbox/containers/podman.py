@@ -18,8 +18,9 @@ from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in, search_path
 from idunno.sandbox.containers.enclosure import GIVEN
 from idunno.sandbox.containers.requirements import why_not, with_fix
+from idunno.sandbox.volumes.layout import FILES, SUBORDINATE, VOLUMES
 
-__all__ = ["FOLDER", "GIVEN", "Podman", "remove_all", "why_not"]
+__all__ = ["FOLDER", "GIVEN", "Podman", "helper_variables", "remove_all", "why_not"]
 
 log = logging.getLogger("idunno.worker")
 
@@ -80,16 +81,23 @@ class Podman:
 
 
 def remove_all(directory: str | Path) -> None:
-    """Remove the images and containers' files of a node that does not run. Raises OSError."""
+    """Remove the images and containers' files of a node that does not run, also those in its
+    volumes. Raises OSError."""
+    for mark in Path(directory, VOLUMES).glob(f"*/{SUBORDINATE}"):
+        _remove_now(mark.with_name(FILES).absolute())
     folder = Path(directory, FOLDER).absolute()
     if not folder.exists():
         return
     if not any(folder.iterdir()):
         folder.rmdir()
         return
+    _remove_now(folder)
+
+
+def _remove_now(folder: Path) -> None:
     command = _command(["remove", str(folder)])
     try:
-        subprocess.run(command, env=_variables(), capture_output=True, timeout=REMOVAL_S, check=True)
+        subprocess.run(command, env=helper_variables(), capture_output=True, timeout=REMOVAL_S, check=True)
     except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
         raise OSError(f"{folder} cannot be removed: {error_in(error.stderr or b'')}") from None
 
@@ -98,7 +106,7 @@ async def _call(arguments: Sequence[str], timeout_s: float) -> str:
     pipe = asyncio.subprocess.PIPE
     try:
         process = await start_process(
-            *_command(arguments), stdin=asyncio.subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=_variables()
+            *_command(arguments), stdin=asyncio.subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=helper_variables()
         )
     except OSError as error:
         raise ModelFailed(f"Podman cannot be started: {error}") from error
@@ -120,5 +128,5 @@ def _command(arguments: Sequence[str]) -> list[str]:
     return helper_command("commands", str(os.getpid()), *arguments)
 
 
-def _variables() -> dict[str, str]:
+def helper_variables() -> dict[str, str]:
     return {"PATH": search_path(), "LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}

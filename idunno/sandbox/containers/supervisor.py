@@ -24,6 +24,8 @@ from idunno.sandbox.containers.meter import Meter
 from idunno.sandbox.containers.network import DNS_PORT, Network
 from idunno.sandbox.containers.refusals import Refusals
 from idunno.sandbox.containers.users import new_users
+from idunno.sandbox.volumes import replaced_links
+from idunno.sandbox.volumes.layout import VolumeMount
 
 CHUNK_BYTES: Final = 64 * 1024
 KEPT_BYTES: Final = 4 * 1024
@@ -42,6 +44,7 @@ class Supervisor:
         self._network = Network(enclosure.namespace("net"))
         self._last_output = b""
         self._image = creation.ImageSettings()
+        self._links: list[replaced_links.WatchedLink] = []
 
     def serve(self) -> None:
         """Returns when the runner has ended."""
@@ -66,9 +69,13 @@ class Supervisor:
         meter = Meter(creation.first_process(self._enclosure), self._plan.scratch, UsageFile(self._plan.usage))
         _begin(meter.watch_processes)
         _begin(meter.watch_files)
+        _begin(replaced_links.watch, self._links)
         send(self._link, Started(relayed=relayed))
         output.join()
-        send(self._link, creation.exit_status(self._enclosure))
+        status = creation.exit_status(self._enclosure)
+        for link in self._links:
+            link.save_replacement()
+        send(self._link, status)
 
     def _open_network(self, own_ports: Sequence[int]) -> list[int]:
         """Returns the ports at which the container's localhost leads to the machine's."""
@@ -87,7 +94,10 @@ class Supervisor:
         enclosure = self._enclosure
         options = creation.run_options(enclosure, start.variables, start.command, has_ports=bool(self._plan.ports))
         self._image = creation.image_settings(enclosure, self._plan.image)
-        enclosure.podman("create", *options, "--", self._plan.image)
+        if self._plan.volume:
+            self._create_with_volume(options, start)
+        else:
+            enclosure.podman("create", *options, "--", self._plan.image)
         creation.make_folders(enclosure, self._image.volumes)
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
@@ -101,6 +111,14 @@ class Supervisor:
             output.join(timeout=1)
             raise OSError(creation.why_not_started(self._last_output))
         return output
+
+    def _create_with_volume(self, options: list[str], start: Start) -> None:
+        from idunno.sandbox.containers.volume_mounts import VolumeMounts  # other containers need no tarfile
+
+        plan = self._plan
+        mounts = VolumeMounts(self._enclosure, VolumeMount(*plan.volume), plan.image, self._image, start.variables)
+        self._enclosure.podman("create", *options, *mounts.fill(start.command or self._image.command), "--", plan.image)
+        self._links = mounts.link()
 
     def _copy_output(self, pipe: int) -> None:
         while data := os.read(pipe, CHUNK_BYTES):
@@ -143,7 +161,8 @@ def main(encoded: str) -> None:
     threading.excepthook = _end_after
     os.nice(plan.nice)
     try:
-        enclosure = creation.enclosure_for(new_users(), plan.scratch, plan.images)
+        volume = VolumeMount(*plan.volume) if plan.volume else None
+        enclosure = creation.enclosure_for(new_users(), plan.scratch, plan.images, volume)
         Supervisor(plan, socket.socket(fileno=0), enclosure).serve()
     except OSError as error:
         sys.exit(f"this node cannot run a container: {error}; `idunno doctor` on its machine names the fix")

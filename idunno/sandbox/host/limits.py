@@ -72,9 +72,11 @@ async def exceeded_limit(
     exempt_bytes: Callable[[], int],
     own_limit: Callable[[], int],
     of_container: Callable[[], Usage],
+    volume: str = "",
 ) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting.
-    `own_limit`: its model's, of memory. The node can bear a late check of that one."""
+    `own_limit`: its model's, of memory. The node can bear a late check of that one. Of the folder
+    `volume`, only open files without a name count here."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
     container = Usage()
@@ -93,7 +95,7 @@ async def exceeded_limit(
         is_stale = is_stale or has_worked
         if is_stale and loop.time() >= disk_due_s:
             try:
-                in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder)
+                in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder, volume)
             except OSError as error:
                 return f"its folder cannot be measured: {error.strerror}"
             stored += container.stored_bytes - exempt_bytes()
@@ -149,7 +151,7 @@ def _usage(pid: int) -> tuple[int, int, int]:
     return ticks, kilobytes * 1024, int(status[b"Threads"])
 
 
-def _file_usage(pid: int, folder: str) -> tuple[int, int, int]:
+def _file_usage(pid: int, folder: str, volume: str) -> tuple[int, int, int]:
     """The process's bytes in memory files and on the disk, and the disk's free bytes."""
     unlinked: dict[tuple[int, int], tuple[bool, int]] = {}
     with suppress(FileNotFoundError, PermissionError):  # the process is ending
@@ -160,7 +162,8 @@ def _file_usage(pid: int, folder: str) -> tuple[int, int, int]:
                 is_memory = name.startswith("/memfd:")
                 # An input that has left the cache has no name either, but the process has not
                 # written it.
-                if stat.S_ISREG(found.st_mode) and not found.st_nlink and (is_memory or name.startswith(folder)):
+                is_own = is_memory or name.startswith((folder, volume or folder))
+                if stat.S_ISREG(found.st_mode) and not found.st_nlink and is_own:
                     unlinked[found.st_dev, found.st_ino] = is_memory, found.st_blocks * 512
     in_memory = sum(size for is_memory, size in unlinked.values() if is_memory)
     on_disk = sum(size for is_memory, size in unlinked.values() if not is_memory)

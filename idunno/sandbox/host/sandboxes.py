@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from idunno.ipc.spawn import HASH_SEED, INHERITED, MODEL_NICE, VARIABLES
 from idunno.models.hosted.devices import Gpu
+from idunno.models.hosted.volumes import SIZE_MAX
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.container_usage import Usage, UsageFile
 from idunno.sandbox.child.packages import LIBRARIES
@@ -32,6 +33,7 @@ from idunno.sandbox.host import folders
 from idunno.sandbox.host.connect_calls import supervise_connects
 from idunno.sandbox.host.limits import Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
+from idunno.sandbox.volumes.layout import VolumeMount
 
 if TYPE_CHECKING:
     from idunno.sandbox.containers.podman import Podman
@@ -75,15 +77,22 @@ class ContainerFiles:
         self._podman, self._scratch = podman, podman.new_scratch()
         self.usage = UsageFile()
 
-    def added_to(self, plan: launcher.Plan, image: str) -> launcher.Plan:
+    def added_to(self, plan: launcher.Plan, image: str, volume: VolumeMount | None) -> launcher.Plan:
         """The container gets the plan's ports, and the process gets the container's network."""
         from idunno.sandbox.child.container import ContainerPlan  # it needs ctypes
 
         ports = sorted(set(plan.ports))
         container = ContainerPlan(
-            image, self._podman.images, self._scratch, plan.write, ports, self.usage.descriptor, MODEL_NICE
+            image,
+            self._podman.images,
+            self._scratch,
+            plan.write,
+            ports,
+            self.usage.descriptor,
+            MODEL_NICE,
+            volume or (),
         )
-        return plan._replace(container=container, network=True, ports=())
+        return plan._replace(container=container, network=True, ports=(), volume="")
 
     async def remove(self) -> None:
         self.usage.close()
@@ -102,8 +111,11 @@ class Sandbox:
         path: Sequence[str] = (),
         guard: MemoryGuard | None = None,
         container: ContainerFiles | None = None,
+        volume: VolumeMount | None = None,
     ) -> None:
         self.transport, self.pipes, self.container = transport, pipes, container
+        self.volume = volume
+        self._lock = None if volume is None else os.dup(volume.lock)  # the process may close its own
         self.path = path
         """The folders with its packages."""
         self.given, self.own = f"{folder}/given", f"{folder}/own"  # to read, and to write
@@ -153,6 +165,8 @@ class Sandbox:
 
     async def _remove(self) -> None:
         await self.pipes.exited.wait()
+        if self._lock is not None:
+            os.close(self._lock)
         await asyncio.wait([self._monitor])
         self.transport.close()
         try:
@@ -165,9 +179,15 @@ class Sandbox:
 
     async def _enforce(self, limits: Limits) -> None:
         try:
-            pid = self.transport.get_pid()
+            pid, volume = self.transport.get_pid(), self.volume.files if self.volume else ""
             why = await exceeded_limit(
-                pid, self.own, limits, lambda: self.copied_bytes, lambda: self.memory_limit, self.container_usage
+                pid,
+                self.own,
+                limits,
+                lambda: self.copied_bytes,
+                lambda: self.memory_limit,
+                self.container_usage,
+                volume,
             )
             self.kill_for(why)
         except Exception:
@@ -249,6 +269,7 @@ class Sandboxes:
         listens: bool = False,
         gpu: Gpu | None = None,
         image: str = "",
+        volume: VolumeMount | None = None,
         variables: Mapping[str, str] | None = None,
         limits: Limits | None = None,
     ) -> Sandbox:
@@ -288,9 +309,11 @@ class Sandboxes:
                 gpu_path=(*packages, *plan.path),
             )
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
+        if volume is not None:
+            plan, inherited = plan._replace(volume=volume.files, file_bytes_max=2 * SIZE_MAX), (*inherited, volume.lock)
         container = ContainerFiles(self.podman) if image else None
         if container is not None:
-            plan, inherited = container.added_to(plan, image), (*inherited, container.usage.descriptor)
+            plan, inherited = container.added_to(plan, image, volume), (*inherited, container.usage.descriptor)
         supervisor = supervise_connects() if plan.ports and self._is_confined else None
         if supervisor is not None:
             plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
@@ -326,6 +349,7 @@ class Sandboxes:
             [environment] if environment else self._python.path,
             self._guard,
             container,
+            volume,
         )
 
 

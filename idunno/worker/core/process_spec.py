@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from idunno.models.hosted.devices import Gpu
+from idunno.sandbox.volumes.layout import VolumeMount
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +30,13 @@ class ProcessSettings:
     ports: tuple[int, ...] = ()  # of the version and its name
     memory_bytes: int = 0  # 0: only the node's limit applies
     health: str = ""  # as in ModelConfig
+    volumes: tuple[str, ...] = ()  # the same
     hosts: tuple[str, ...] = field(default=(), compare=False)  # the same; a change replaces no process
+
+    @property
+    def has_effects(self) -> bool:
+        """Whether a process shares state with others, in a server or a volume."""
+        return bool(self.ports or self.volumes)
 
 
 NO_SETTINGS: Final = ProcessSettings()
@@ -55,13 +62,16 @@ class ProcessSpec:
     image: str = ""  # the id of its container's image, in the node's image store; "": it has none
     settings: ProcessSettings = NO_SETTINGS
     fetched: Fetched | None = None
+    volume: VolumeMount | None = None  # for `settings.volumes`
 
     @property
     def fits_spare(self) -> bool:
         """Whether it needs no wider sandbox than a process that was started ahead."""
         if self.fetched is not None:  # a spare's libraries have read their variables already
             return False
-        return self.network is None and not self.listens and self.gpu is None and not self.image
+        return (
+            self.network is None and not self.listens and self.gpu is None and not (self.image or self.settings.volumes)
+        )
 
 
 PLAIN_PROCESS: Final = ProcessSpec()

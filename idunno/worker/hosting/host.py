@@ -23,7 +23,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Final
 
-from idunno.base.errors import Exhausted, IdunnoError, ModelFailed, NotReady
+from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
@@ -42,10 +42,12 @@ from idunno.worker.hosting.loads import Content, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
 from idunno.worker.hosting.process_queue import ProcessQueue
+from idunno.worker.hosting.replacer import Replacer
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
 from idunno.worker.hosting.restarts import Restarts, SettingsSource
 from idunno.worker.hosting.runner import CodeFailed, Runner
 from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS, next_state, wait_reason
+from idunno.worker.hosting.volume_access import VolumeBusy
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.model_files import ModelFiles
@@ -80,7 +82,7 @@ class ModelHost:
         store: FileClient,
         code: ModelCode,
         prepare_replay: PrepareReplay | None = None,
-        settings: SettingsSource | None = None,
+        settings: SettingsSource,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = RecentCost()
@@ -91,9 +93,11 @@ class ModelHost:
         self._prepare_replay, self._is_replaying = prepare_replay, False
         self.example = ExampleCheck()
         self._files = ModelFiles(cache)
-        self.processes = ModelProcesses(assignment, runners, cores, self._on_process_exit)
-        self._queue = ProcessQueue(self.key, self.processes, loads, lambda: self.state == "ready", self._load_extra)
-        self.restarts = Restarts(assignment, settings or SettingsSource(), self._replace)
+        self.processes = ModelProcesses(assignment, runners, cores, self._on_process_exit, settings.volumes)
+        self._queue = ProcessQueue(self.key, self.processes, loads, lambda: self.state == "ready", self.load_extra)
+        self._tasks = HostTasks(self.key, self._on_task_failed)
+        self._replacer = Replacer(self, loads, self._queue, self._tasks)
+        self.restarts = Restarts(assignment, settings, self._replacer.replace)
         self._has_spares = runners.is_on
         self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
         self._store, self._loader = store, loads
@@ -111,7 +115,6 @@ class ModelHost:
         if assignment.load:
             self._load_allowed.set()
         self._recovery_needed = asyncio.Event()
-        self._tasks = HostTasks(self.key, self._on_task_failed)
 
     @property
     def key(self) -> tuple[str, int]:
@@ -175,7 +178,8 @@ class ModelHost:
         """Load the model for an online request if it is asleep. Raises NotReady with what the model
         is waiting for; the load then continues."""
         if not self.is_serving:
-            raise NotReady(wait_reason(self.state, self.key, self._loader.memory, self._files))
+            obstacle = self.restarts.volumes.obstacle(self.key)
+            raise NotReady(obstacle or wait_reason(self.state, self.key, self._loader.memory, self._files))
         self._loader.memory.on_request_waiting(self.key, self._loader.now_ms())
         self._loader.notify()
         try:
@@ -281,9 +285,20 @@ class ModelHost:
         """End an idle process, unless it is the only one. Returns whether one was ended."""
         if self.processes.count < 2 or not self.processes.idle or self.restarts.is_replacing:
             return False
-        runner = self.processes.pop_least_needed()
-        await self._tasks.shielded(self._reap(runner, crashed=False))
+        await self.end_process(self.processes.pop_least_needed())
         return True
+
+    async def load_extra(self, replaces: Runner | None = None) -> None:
+        """Load one more process, for which memory is reserved."""
+        try:
+            runner = await self._load(replaces=replaces)
+        except BaseException:
+            self._on_process_lost()
+            raise
+        await self.release(runner, done=False)
+
+    async def end_process(self, runner: Runner) -> None:
+        await self._tasks.shielded(self._reap(runner, crashed=False))
 
     async def close(self) -> None:
         """End the model's processes and release its files. Tasks that run on it must have ended."""
@@ -338,7 +353,9 @@ class ModelHost:
         except IdunnoError as error:
             self.error = without_lines(str(error))  # every user can read it
             self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
-            is_closed = not (self.restarts.settings.ports or self.assignment.is_upstream or self.assignment.needs.gpu)
+            is_closed = not (
+                self.restarts.settings.has_effects or self.assignment.is_upstream or self.assignment.needs.gpu
+            )
             if isinstance(error, CodeFailed) and is_closed:
                 self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"
             log.warning("model not set up", extra={"model": model, "error": self.error})
@@ -418,7 +435,7 @@ class ModelHost:
             yield runner
         finally:
             self._is_replaying = False
-            await self._tasks.shielded(self._reap(runner, crashed=False))
+            await self.end_process(runner)
 
     async def _run_replay(self, replay: PendingReplay) -> None:
         """Raises VersionRefused."""
@@ -459,6 +476,9 @@ class ModelHost:
             await self._loader.reserve(self.key)
             await self._files.pin()
             await self._load_first()
+        except VolumeBusy:
+            self._begin_backoff("died")  # the restart waits for the volume
+            raise
         except (NotReady, Exhausted) as error:
             self._memory_failures += 1
             if self._memory_failures >= RESTARTS_MAX:
@@ -520,33 +540,6 @@ class ModelHost:
         self._loader.failures.pop(self.key, None)
         self._step("loaded")
 
-    async def _replace(self, old: Runner) -> None:
-        """Without memory for a second process, requests wait while the new one loads."""
-        while self.state in ("loading", "restarting"):
-            await self._loader.wait_for_change()
-        async with self.awake():
-            if not old.alive:
-                return
-            if await self._loader.evict_idle_for(self.key) and self._loader.try_reserve(self.key):
-                await self._load_extra(replaces=old)
-                self._loader.notify()
-                if await self._queue.withdraw(old):
-                    await self._tasks.shielded(self._reap(old, crashed=False))
-            elif self.restarts.error:
-                raise ModelFailed(self.restarts.error)
-            elif await self._queue.withdraw(old):
-                await self._tasks.shielded(old.close())
-                await self.release(await self.renew(old), done=False)
-
-    async def _load_extra(self, replaces: Runner | None = None) -> None:
-        """Load one more process, for which memory is reserved."""
-        try:
-            runner = await self._load(replaces=replaces)
-        except BaseException:
-            self._on_process_lost()
-            raise
-        await self.release(runner, done=False)
-
     async def _release_all(self) -> None:
         """End the idle processes, and give back memory and files."""
         idle, self.processes.idle = self.processes.idle, []
@@ -554,10 +547,12 @@ class ModelHost:
             await self._reap(runner, crashed=False)
         self._loader.release(self.key, self)
         self._files.release()
+        self.restarts.volumes.leave(self.key)
 
     async def _load(self, *, is_private: bool = False, replaces: Runner | None = None) -> Runner:
         folder = self._local_path(self._files.folder)
-        async with self._loader.gpu_for_load(self.key) as gpu:
+        turn = self.restarts.volumes.turn(self.key, self._replacer.retire, may_wait=not self.is_serving)
+        async with turn, self._loader.gpu_for_load(self.key) as gpu:
             load = partial(self.processes.load, folder, self.signature, self._signature_file, gpu)
             runner = await self.restarts.load(
                 partial(load, is_private=is_private, replaces=replaces), may_fall_back=replaces is None

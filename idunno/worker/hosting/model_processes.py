@@ -27,6 +27,7 @@ from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, ProcessSettings, ProcessSpec
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner
+from idunno.worker.hosting.volume_access import VolumeAccess
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.hosting.working_folder import COPIED_BYTES_MAX
 from idunno.worker.storage.signatures import StoredSignature
@@ -39,9 +40,16 @@ class ModelProcesses:
     """`on_exit` is called on any exit of a process, with whether it had online requests."""
 
     def __init__(
-        self, assignment: Assignment, runners: WarmRunners, cores: Cores, on_exit: Callable[[Runner, bool], None]
+        self,
+        assignment: Assignment,
+        runners: WarmRunners,
+        cores: Cores,
+        on_exit: Callable[[Runner, bool], None],
+        volumes: VolumeAccess | None = None,
     ) -> None:
+        self._volumes = volumes or VolumeAccess()
         self._assignment, self._runners, self._cores, self._on_exit = assignment, runners, cores, on_exit
+        self._key = assignment.model, assignment.version
         self.count = 0  # busy and starting ones included
         self.is_single = assignment.has_one_process  # as in the latest assignment
         self.idle: list[Runner] = []
@@ -74,7 +82,7 @@ class ModelProcesses:
 
     def maximum(self, now_ms: int) -> int:
         """The number of processes that fill the worker's cores, or that model.toml allows."""
-        if self.is_single:
+        if self.is_single or self._volumes.is_needed(self._key):
             return 1
         runner, is_due = self._main, not self._cores_used or now_ms >= self._cores_at_ms + MEASURE_MS
         if not self._cores.threads and runner is not None and self.count == 1 and runner.alive and is_due:
@@ -128,6 +136,7 @@ class ModelProcesses:
         async def load_into(runner: Runner, *, check_batching: bool, is_writable: bool = self._is_writable) -> Loaded:
             threads = self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main)
             request = Load(folder, assignment.runtime, threads, signature, check_batching)
+            is_writable = is_writable or bool(settings.volumes and not spec.image)  # for the links
             role = ProcessRole(assignment.model, assignment.version, is_private, is_writable, settings)
             if spec.fetched is not None:
                 role = dataclasses.replace(role, fetched=spec.fetched)
@@ -150,7 +159,7 @@ class ModelProcesses:
                 runner = await self._take(spec)
                 loaded = await load_into(runner, check_batching=False)
             except ModelFailed as error:
-                if not self._may_fall_back or not runner.alive:
+                if not self._may_fall_back or settings.volumes or not runner.alive:
                     raise
                 await runner.close()
                 runner = await self._take(spec)
@@ -183,7 +192,10 @@ class ModelProcesses:
 
     async def _take(self, spec: ProcessSpec) -> Runner:
         is_first = self.count == 1 and spec.gpu is None
-        runner = await self._runners.take(spec, self.spare if is_first else None)  # further ones have fewer threads
+        if spec.settings.volumes:
+            runner = await self._volumes.start(self._key, spec, self._runners.take)
+        else:  # further ones have fewer threads than the spare
+            runner = await self._runners.take(spec, self.spare if is_first else None)
         if is_first:
             self._main = runner
         return runner
@@ -202,6 +214,7 @@ def _with_settings(request: Load, settings: ProcessSettings) -> Load:
     return replace(
         request,
         has_effects=bool(settings.ports),
+        volume_paths=settings.volumes,
         secrets=dict(settings.secrets),
         name_secrets=dict(settings.name_secrets),
         variables=dict(settings.variables),

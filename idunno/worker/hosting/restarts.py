@@ -1,10 +1,11 @@
 # Gives a version's processes their settings, and replaces them in turn when those have changed
 # or a user asks for it.
 #
-# Rule 1: A process ends only after its replacement has loaded, unless there is no memory for both.
+# Rule 1: A process ends only after its replacement has loaded, unless there is no memory for both,
+#         or the name has a volume.
 # Rule 2: If the model does not load with new values, its processes stay, and further ones get the
 #         last values that worked. The new ones are tried again with backoff: a database may learn
-#         of a password after the cluster does.
+#         of a password after the cluster does. Not with a volume, where each try is an outage.
 # Rule 3: That must not keep a port open whose grant has ended: such a process ends all the same.
 from __future__ import annotations
 
@@ -20,6 +21,7 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import NO_SETTINGS, ProcessSettings
 from idunno.worker.hosting.runner import Runner
+from idunno.worker.hosting.volume_access import VolumeAccess
 
 log = logging.getLogger("idunno.worker")
 
@@ -37,6 +39,8 @@ class Revision:
 
 class SettingsSource:
     """Where processes get their settings. The default: no secrets, and no name has settings."""
+
+    volumes = VolumeAccess()
 
     def revision(self, key: Key) -> object:
         """Changes when the version's processes must restart. None: they need not."""
@@ -59,6 +63,7 @@ class Restarts:
     ) -> None:
         self._assignment, self._source, self._replace = assignment, source, replace
         self._key = assignment.model, assignment.version
+        self.volumes = source.volumes
         self._working = Revision(None, ProcessSettings(ports=assignment.access.ports))
         self._revisions: dict[Runner, Revision] = {}
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
@@ -138,6 +143,8 @@ class Restarts:
                     await self._replace(old)
                 except IdunnoError as error:
                     raise ModelFailed(f"{error}; the old processes keep serving" if old.alive else str(error)) from None
+                if self.error and self.volumes.is_needed(self._key):
+                    raise ModelFailed(f"{self.error}; it has started again with its earlier settings")
 
     async def replace_sick(self, old: Runner) -> None:
         """Replace one process, also while the current settings do not load. Raises IdunnoError."""
@@ -175,8 +182,9 @@ class Restarts:
         while (old := self._outdated()) is not None:
             revision = self._source.revision(self._key)
             try:
-                async with self._turn:
-                    await self._replace(old)
+                if not (self.error and self.volumes.is_needed(self._key)):
+                    async with self._turn:
+                        await self._replace(old)
             except IdunnoError as error:
                 self._failure = revision, str(error)
             if self.error:
@@ -184,5 +192,6 @@ class Restarts:
                 self._changed.clear()
                 for runner in self._forbidden():
                     await runner.close()
-                has_changed = await tasks.is_set_within(self._changed, pause_s)
+                retry_s = None if self.volumes.is_needed(self._key) else pause_s
+                has_changed = await tasks.is_set_within(self._changed, retry_s)
                 pause_s = RETRY_FIRST_S if has_changed else min(2 * pause_s, RETRY_MAX_S)

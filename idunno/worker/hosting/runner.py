@@ -1,8 +1,9 @@
-"""What the agent needs of a model's process. process.py has the real one."""
+"""What the agent needs of a model's process. child/process.py has the real one."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -76,6 +77,9 @@ class Runner(Protocol):
     def alive(self) -> bool: ...
 
     @property
+    def pid(self) -> int: ...
+
+    @property
     def memory_bytes(self) -> int:
         """What the process has allocated. 0: unknown."""
         ...
@@ -142,6 +146,14 @@ class Runner(Protocol):
 
     def note(self, line: str) -> None:
         """Add a line about this process to the model's log."""
+        ...
+
+    def kill_for(self, reason: str) -> None:
+        """End the process at once. Its log and its open requests get the reason."""
+        ...
+
+    def excused(self) -> AbstractContextManager[None]:
+        """The context in which the node pauses the process. That does not count as a hang."""
         ...
 
     async def close(self) -> None:

@@ -92,7 +92,7 @@ class OneModel:
                     host.cost.probed_rows = rows_max
                 host.cost.start_from(probe)
             # With network access, each further request may have an effect, or a price.
-            if host.signature is not None and host.signature.route and not host.restarts.settings.ports:
+            if host.signature is not None and host.signature.route and not host.restarts.settings.has_effects:
                 count = await self._with_note_on_outputs(session, file, count, fetch)
         return plan_report(self._state, count, host.cost.estimate, host.cost.row_bytes)
 

@@ -9,7 +9,7 @@ from idunno.features.gpus.core.settings import GpuSettings
 from idunno.features.gpus.service.checks import try_gpu
 from idunno.features.gpus.service.discovery import discover
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.child.factory import ChildFactory
 from tests.support.samples.gpus import nvidia_stub
 
 pytestmark = pytest.mark.slow

@@ -31,10 +31,10 @@ from idunno.models.kinds.launch import Launch
 from idunno.runner.web.server import HUNG_MAX
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.model_processes import ModelProcesses
-from idunno.worker.hosting.process import ChildFactory
 from idunno.worker.hosting.runner import ProcessRole
 from idunno.worker.hosting.warm_runners import WarmRunners
 from tests.support.worker import until

@@ -22,9 +22,10 @@ from idunno.ipc.inference import BatchResponse, BodyRequest, RowsRequest, decode
 from idunno.ipc.packets import INLINE_BYTES, Ended, Packets
 from idunno.models.signature import rules_of
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.hosting import process
+from idunno.worker.child import process
+from idunno.worker.child.factory import ChildFactory
+from idunno.worker.child.process import ChildRunner
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
-from idunno.worker.hosting.process import ChildFactory, ChildRunner
 from idunno.worker.hosting.runner import ProcessRole
 from tests.support.samples.onnx_graphs import encoder
 from tests.support.worker import EXAMPLES, add_one, endless, npy, output_under_way, png, save_model, until

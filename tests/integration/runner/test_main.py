@@ -27,8 +27,9 @@ from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.main import ModelRunner, ServeLoop
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
-from idunno.worker.hosting import process as model_process
-from idunno.worker.hosting.process import ChildFactory, ChildRunner
+from idunno.worker.child import process as model_process
+from idunno.worker.child.factory import ChildFactory
+from idunno.worker.child.process import ChildRunner
 from idunno.worker.hosting.runner import ProcessRole
 from tests.support.worker import EXAMPLES, add_one, endless, labels, npy, output_under_way, png, until, zipped
 

@@ -18,9 +18,9 @@ from idunno.models import objects
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.process_spec import Network, ProcessSpec
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.process import ChildFactory
 from idunno.worker.hosting.runner import ProcessRole
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_any_port()), reason=confine.why_any_port())]

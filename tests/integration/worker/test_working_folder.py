@@ -14,10 +14,10 @@ from idunno.sandbox.child import confine
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting import model_processes, working_folder
 from idunno.worker.hosting.model_processes import ModelProcesses
-from idunno.worker.hosting.process import ChildFactory
 from idunno.worker.hosting.warm_runners import WarmRunners
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_not()), reason=confine.why_not())]

@@ -16,7 +16,7 @@ from idunno.base.errors import WHEN_FULL, WHEN_MANY_OPEN, ModelFailed, when_left
 from idunno.base.open_files import USUAL_MAX, lower_limit, raise_limit, shortage
 from idunno.base.os_errors import reason
 from idunno.sandbox.host.sandboxes import Sandboxes
-from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.child.factory import ChildFactory
 
 
 @pytest.fixture(autouse=True)

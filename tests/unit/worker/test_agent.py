@@ -25,9 +25,9 @@ from idunno.scheduler.core.common.messages import (
     WorkerReport,
 )
 from idunno.worker import agent
+from idunno.worker.child.factory import ChildFactory
 from idunno.worker.hosting import host, process_queue
 from idunno.worker.hosting.model_code import Unresolvable
-from idunno.worker.hosting.process import ChildFactory
 from idunno.worker.tasks import sources
 from tests.support.worker import EXAMPLES, assigned_models, held_tasks, labels, until
 from tests.unit.worker.support import ME, Processes, world

@@ -21,6 +21,7 @@ from idunno.worker.core.model_memory import Key
 from idunno.worker.core.process_spec import ProcessSettings
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.restarts import Revision, SettingsSource
+from idunno.worker.hosting.volume_access import VolumeAccess
 
 READ_S: Final = 30.0
 
@@ -29,8 +30,14 @@ class ClusterSettings(SettingsSource):
     """The settings in the state machine. `unconfined`: why this node has no sandbox, or ""."""
 
     def __init__(
-        self, node: NodeContext, secrets: SecretService, host: Callable[[str, int], ModelHost | None], unconfined: str
+        self,
+        node: NodeContext,
+        secrets: SecretService,
+        host: Callable[[str, int], ModelHost | None],
+        unconfined: str,
+        volumes: VolumeAccess,
     ) -> None:
+        self.volumes = volumes
         self._node, self._secrets, self._host, self._unconfined = node, secrets, host, unconfined
         node.applier.subscribe(self._follow, ModelChanged, RosterChanged)
 
@@ -46,7 +53,8 @@ class ClusterSettings(SettingsSource):
         if self.revision(key) is None and not (assignment.access.secret_names or assignment.has_settings):
             plain = ProcessSettings(ports=assignment.access.ports)
             return Revision(_revision(plain, []), plain)
-        if self.revision(key) is None:  # the scheduler may be ahead of this node
+        lacks_volume = assignment.has_volume and not machine.configs.of(assignment.model).volumes
+        if self.revision(key) is None or lacks_volume:  # the scheduler may be ahead of this node
             await self._node.cluster.read(READ_S)
         version = machine.registry.version(*key)
         if version is None or version.denied:
@@ -61,6 +69,8 @@ class ClusterSettings(SettingsSource):
         version = self._node.machine.registry.version(*key)
         if version is None:
             return True
+        if settings.volumes and not self._node.machine.configs.of(version.model).volumes:
+            return False
         unset_ports = set(settings.ports).difference(ports_of(version))
         return not trust.ungranted(self._node.machine, version.owner, unset_ports)
 
@@ -72,6 +82,7 @@ class ClusterSettings(SettingsSource):
             ports=ports_of(version) if has_code else version.access.ports,
             memory_bytes=config.memory,
             health=config.health if version.runtime == WEB else "",
+            volumes=config.volumes if has_code else (),
             hosts=config.hosts,
         )
 

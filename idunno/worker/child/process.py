@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import signal
-from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
@@ -24,7 +25,6 @@ from msgspec.structs import replace
 
 from idunno.base.compat import TIMED_OUT
 from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, RowsInteract, from_code
-from idunno.base.os_errors import reason
 from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
 from idunno.ipc import control
@@ -66,7 +66,6 @@ from idunno.ipc.control import (
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
 from idunno.ipc.spawn import STACK_SIGNAL, ending
-from idunno.ipc.start_slots import StartSlots
 from idunno.jobs.datasets.pieces import Piece
 from idunno.models import model_toml
 from idunno.models.hosted.devices import Gpu
@@ -74,13 +73,12 @@ from idunno.models.hosted.web import SHUTDOWN_S, WEB
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
-from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
+from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.scheduler.state.printed_lines import LAST_LINES
-from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
+from idunno.worker.child.cpu_use import CpuUse
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
-from idunno.worker.hosting.cpu_use import CpuUse
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import CodeFailed, ModelDied, ProcessRole, Runner
+from idunno.worker.hosting.runner import CodeFailed, ModelDied, ProcessRole
 from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
@@ -103,6 +101,8 @@ EXTENSION_MIN_S: Final = 0.01
 EXTENSION_MAX: Final = 10
 """The longest extended timeout, as a multiple of the original: a task is owed a tenth of the time,
 and the time spent on requests is self-reported by the process."""
+VOLUME_DRAIN_S: Final = 15.0
+"""For the open requests of a process with a volume. New ones wait meanwhile, and for only 30 s."""
 
 LOAD: Final = "load"
 
@@ -118,57 +118,6 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
 }
 
 A = TypeVar("A", bound=Response)
-
-
-class ChildFactory:
-    """Starts real child processes. The gateway reaches them by `channels`; None: no gateway."""
-
-    def __init__(
-        self, sandboxes: Sandboxes, channels: ProcessChannels | None = None, slots: StartSlots | None = None
-    ) -> None:
-        self._sandboxes, self._channels = sandboxes, channels
-        self._slot = nullcontext if slots is None else slots.slot
-
-    async def __call__(self, spec: ProcessSpec = PLAIN_PROCESS) -> Runner:
-        try:
-            async with self._slot():
-                return await self._start(spec)
-        except OSError as error:
-            raise ModelFailed(f"cannot start a model process: {reason(error)}") from error
-
-    async def _start(self, spec: ProcessSpec) -> Runner:
-        network = spec.network
-        channel: ProcessChannel | None = None
-        try:
-            channel = None if self._channels is None else ProcessChannel()
-            inherited = channel.descriptors if channel is not None else ()
-            sandbox = await self._sandboxes.start(
-                "idunno.runner.main",
-                list(map(str, inherited)),
-                inherited=inherited,
-                environment=spec.environment,
-                listens=spec.listens,
-                gpu=spec.gpu,
-                image=spec.image,
-                network=network is not None,
-                ports=network.ports if network else (),
-                read=network.read if network else (),
-                variables=network.variables if network else None,
-            )
-        except BaseException:
-            if channel is not None:
-                channel.inherited()
-                channel.close()
-            raise
-        if channel is not None:
-            channel.inherited()
-        runner = ChildRunner(sandbox, channel, self._channels, spec.gpu)
-        try:
-            await runner.started()
-        except BaseException:
-            await runner.close()
-            raise
-        return runner
 
 
 class ChildRunner:
@@ -194,6 +143,7 @@ class ChildRunner:
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self._call_s, self._is_web = CALL_S, False
         self._hang_timer: asyncio.TimerHandle | None = None
+        self._excused_until_s = 0.0
         self._header = b""  # of a response whose body has not been read yet
         self._lines = LastLines()
         self._cpu_use: CpuUse | None = None
@@ -252,6 +202,8 @@ class ChildRunner:
         own = OwnFolder(role.model, role.version, self._sandbox.own, self._stderr.mask, self._sandbox.container)
         if self.alive and kind(runtime).runs_code:
             self._channels.folders.add(own, self._sandbox, self._channels.log_of(role.model, role.version, self.pid))
+        if self._sandbox.volume is not None and self._sandbox.container is None:
+            request = replace(request, volume=self._sandbox.volume.files)
         loaded = await self._call(replace(request, folder=folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")
@@ -349,9 +301,24 @@ class ChildRunner:
         if self._lines.on_lines is not None:
             self._lines.on_lines([one_line(line, characters_max=1000)])
 
+    def kill_for(self, reason: str) -> None:
+        self._sandbox.kill_for(reason)
+
+    @contextmanager
+    def excused(self) -> Iterator[None]:
+        self._excused_until_s = math.inf
+        try:
+            yield
+        finally:
+            self._excused_until_s = asyncio.get_running_loop().time()
+
     async def close(self) -> None:
         if self._channel is not None:
-            await self._channels.withdraw(self._channel)
+            try:
+                async with asyncio.timeout(VOLUME_DRAIN_S if self._sandbox.volume else None):
+                    await self._channels.withdraw(self._channel)
+            except TimeoutError:
+                self.note(f"idunno ends this process with open requests, after {VOLUME_DRAIN_S:g} s: it has a volume")
         if self._state == "idle":
             self._stdin.close()
             if not await is_set_within(self._exited, EXIT_S + SHUTDOWN_S * self._is_web):
@@ -544,7 +511,7 @@ class ChildRunner:
         since_s, is_idle = None, self._state == "idle"
         if channel is not None:
             since_s = channel.activity.request_since() or channel.unread_since(loop.time(), is_idle=is_idle)
-        left_s = self._call_s - (0 if since_s is None else loop.time() - since_s)
+        left_s = self._call_s - (0 if since_s is None else loop.time() - max(since_s, self._excused_until_s))
         if left_s <= 0:
             log.warning("request hangs: model killed", extra={"model": self._model, "seconds": self._call_s})
             self._sandbox.kill_reason = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"

@@ -3,7 +3,7 @@ import shutil
 
 import pytest
 
-from idunno.worker.hosting import cpu_use
+from idunno.worker.child import cpu_use
 
 
 @pytest.mark.parametrize(("waited_s", "cores"), [(0.0, 1.0), (0.5, 2.0), (None, 1.0)])

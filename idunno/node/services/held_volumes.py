@@ -1,0 +1,118 @@
+"""Connects the hosts of models, and the holder's RPCs, to the volumes on this node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from idunno.base.errors import ModelFailed
+from idunno.base.ids import Index
+from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
+from idunno.features.volumes.api import HOLDER_COPY, HOLDER_USAGE, Usage
+from idunno.node.system.context import NodeContext
+from idunno.sandbox.volumes.layout import VOLUMES
+from idunno.scheduler.api.calls import ByModel
+from idunno.scheduler.state.unconfined import runs_code
+from idunno.wire.calls import Call, Empty
+from idunno.worker.core.model_memory import Key
+from idunno.worker.core.process_spec import ProcessSpec
+from idunno.worker.hosting.runner import Runner
+from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeAccess, VolumeBusy
+
+if TYPE_CHECKING:
+    from idunno.worker.volumes.held import HeldVolume
+    from idunno.worker.volumes.holder import Holder
+
+POLL_S: Final = 0.1
+NOT_HELD: Final = "no leader has confirmed that this node holds its volume: see `idunno volume ls`"
+
+
+class HeldVolumes(VolumeAccess):
+    """`directory`: the node's."""
+
+    def __init__(self, node: NodeContext, directory: str) -> None:
+        self._node, self._folder = node, Path(directory, VOLUMES)
+        self._holder: Holder | None = None
+        self._is_running = False
+        node.applier.subscribe(self._follow, ModelChanged)
+        node.server.register(HOLDER_COPY, self._copy)
+        node.server.register(HOLDER_USAGE, self._usage)
+
+    def open(self) -> None:
+        self._is_running = True
+        self._begin_if_needed(has_folders=self._folder.exists())
+
+    async def close(self) -> None:
+        self._is_running = False
+        if self._holder is not None:
+            await self._holder.close()
+
+    def is_needed(self, key: Key) -> bool:
+        if not self._node.machine.configs.of(key[0]).volumes:
+            return False
+        version = self._node.machine.registry.version(*key)
+        return version is None or runs_code(version.runtime)
+
+    def obstacle(self, key: Key) -> str:
+        if not self.is_needed(key):
+            return ""
+        volume = self._find(key[0])
+        return NOT_HELD if volume is None else volume.obstacle(key[1])
+
+    async def wait(self, key: Key) -> None:
+        while obstacle := self.obstacle(key):
+            if (volume := self._find(key[0])) is not None and volume.is_missing and volume.is_rollout(key[1]):
+                raise ModelFailed(obstacle)
+            await asyncio.sleep(POLL_S)
+
+    @asynccontextmanager
+    async def turn(self, key: Key, end: EndProcess, *, may_wait: bool) -> AsyncIterator[None]:
+        async with AsyncExitStack() as stack:
+            while self.is_needed(key):
+                try:
+                    await stack.enter_async_context(self._get(key[0]).turn(key[1], end))
+                    break
+                except VolumeBusy:
+                    if not may_wait:
+                        raise
+                await self.wait(key)
+            yield
+
+    async def start(self, key: Key, spec: ProcessSpec, spawn: Spawn) -> Runner:
+        return await self._get(key[0]).start(key[1], spec, spawn)
+
+    def leave(self, key: Key) -> None:
+        if self._holder is not None and key[0] in self._holder.held:
+            self._holder.held[key[0]].leave(key[1])
+
+    def _find(self, model: str) -> HeldVolume | None:
+        self._begin_if_needed()
+        return None if self._holder is None else self._holder.held.get(model)
+
+    def _get(self, model: str) -> HeldVolume:
+        if (volume := self._find(model)) is None:
+            raise VolumeBusy(NOT_HELD)
+        return volume
+
+    def _begin_if_needed(self, *, has_folders: bool = False) -> None:
+        node = self._node
+        if self._holder is None and self._is_running and (has_folders or node.machine.volumes.held_by(node.id)):
+            from idunno.worker.volumes.holder import Holder  # it would slow the start of every node
+            from idunno.worker.volumes.holding import HolderNode
+
+            self._holder = Holder(HolderNode(node.id, node.cluster, node.files, self._folder, node.now_ms))
+
+    def _follow(self, index: Index, effect: Effect) -> None:
+        self._begin_if_needed()
+        if self._holder is not None and isinstance(effect, ModelChanged):
+            self._holder.on_change(effect.model)
+
+    async def _copy(self, call: Call[ByModel]) -> Empty:
+        await self._get(call.request.model).copy_now()
+        return Empty()
+
+    async def _usage(self, call: Call[ByModel]) -> Usage:
+        return Usage(await self._get(call.request.model).size())

@@ -1,0 +1,32 @@
+"""Gives a model without a container its volume, before any of its code runs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from idunno.base.errors import ModelFailed
+from idunno.ipc.control import Load
+from idunno.models.kinds import entry_of, kind
+from idunno.models.kinds.launch import Launch
+from idunno.models.kinds.run_files import RunFiles
+from idunno.sandbox.volumes.links import LinkGuard, link_paths
+
+
+def link_volume(request: Load) -> None:
+    """Call it before the user's variables are set, which may include HOME. Raises ModelFailed."""
+    folder = Path(request.folder)
+    launch = RunFiles.in_folder(folder).launch
+    code = [Path(entry_of(folder, kind(request.runtime))[0]), *_app_sources(folder, launch)]
+    try:
+        links = link_paths(Path(request.volume), request.volume_paths, folder / launch.directory, Path.home(), code)
+    except OSError as error:
+        raise ModelFailed(f"the volume cannot be used: {error}") from None
+    LinkGuard(links).install()
+
+
+def _app_sources(folder: Path, launch: Launch) -> list[Path]:
+    module = launch.app.partition(":")[0]
+    stems = [folder / one / module.replace(".", "/") for one in launch.import_path]
+    paths = [Path(f"{stem}{ending}") for stem in stems for ending in (".py", "/__init__.py")]
+    paths += [folder / module, folder / (launch.start.script if launch.start else "")]
+    return [path for path in paths if path.is_file()]

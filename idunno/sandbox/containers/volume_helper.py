@@ -1,0 +1,137 @@
+"""The process that does a node's work on a volume's files (worker/volumes/helper.py).
+
+It has the rights over subordinate ids, if a container's files need them. A request is a line of
+JSON with a method of Jobs and its arguments, and a response is a line with the result. An error
+ends the process. It names no file, since a name may be anybody's data.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import Corrupt
+from idunno.ipc.parent import die_with
+from idunno.sandbox.containers.commands import remove_folder
+from idunno.sandbox.containers.users import new_users
+from idunno.sandbox.volumes import owners, packing, parts, trees
+from idunno.sandbox.volumes.layout import FILES, MIRROR
+from idunno.sandbox.volumes.mirror import Mirror
+
+MIRROR_RESERVE_BYTES: Final = 2 * 1024**3
+"""What a mirror leaves of the disk: twice the amount below which apps may write no more."""
+CHECK_S: Final = 0.5
+PAUSE_FACTOR: Final = 50
+"""A slow measurement is repeated after this multiple of its CPU time."""
+GROWTH_BYTES: Final = 256 * 1024**2
+"""It is repeated at once when the disk has lost this much room."""
+
+
+class Jobs:
+    """The work on one volume's folder. `root_id` is as in `owners.in_container`."""
+
+    def __init__(self, folder: Path, root_id: int | None) -> None:
+        self._folder, self._files, self._root_id = folder, folder / FILES, root_id
+        self._is_mirrored, self._part_bytes = False, 0
+        self._deadline_s = 0.0
+
+    def measure(self) -> int:
+        return trees.stored_bytes(self._files)
+
+    def mirror(self, mapped: list[int]) -> str:
+        self._is_mirrored = True
+        return self._mirror.update(self._files, self._root_id, set(mapped))
+
+    def save_mirror(self) -> None:
+        self._mirror.save()
+
+    def list_parts(self) -> list[parts.Part]:
+        """Of the mirror if this process has updated it, else of the files themselves."""
+        self._part_bytes = parts.usual_bytes(self._mirror.stored_bytes if self._is_mirrored else self.measure())
+        return parts.listed(self._content(), self._part_bytes)
+
+    def write_parts(self, numbers: list[int]) -> None:
+        """Their bytes come before the response."""
+        wanted = set(numbers)
+        for number, chunk in parts.chunks(self._content(), self._part_bytes):
+            if number in wanted:
+                sys.stdout.buffer.write(chunk)
+
+    def unpack(self) -> None:
+        """The copy follows the request."""
+        packing.unpack(sys.stdin.buffer, self._files, self._root_id)
+
+    def take_back(self) -> None:
+        owners.take_back(self._files)
+
+    def remove(self) -> None:
+        """`rm` cannot enter a folder without permissions, which the walk adds."""
+        with suppress(OSError):
+            self.measure()
+        remove_folder(str(self._files))
+
+    def watch(self, runner: int, deadline_s: float) -> None:
+        """Respond with the size again and again. Kill the runner when the lease ends, which a
+        hanging node would not. Each further line is a new deadline, by CLOCK_BOOTTIME."""
+        self._deadline_s = deadline_s
+        threading.Thread(target=self._end_at_deadline, args=[os.pidfd_open(runner)], daemon=True).start()
+        threading.Thread(target=self._report_sizes, daemon=True).start()
+        for line in sys.stdin.buffer:
+            self._deadline_s = json.loads(line)[0]
+
+    @cached_property
+    def _mirror(self) -> Mirror:
+        return Mirror(self._folder / MIRROR, MIRROR_RESERVE_BYTES)
+
+    def _content(self) -> parts.Content:
+        return self._mirror.content() if self._is_mirrored else packing.content(self._files, self._root_id)
+
+    def _end_at_deadline(self, runner: int) -> None:
+        while time.clock_gettime(time.CLOCK_BOOTTIME) < self._deadline_s:
+            time.sleep(CHECK_S)
+        with suppress(ProcessLookupError):
+            signal.pidfd_send_signal(runner, signal.SIGKILL)
+
+    def _report_sizes(self) -> None:
+        while True:
+            before_s, free = time.thread_time(), self._free_bytes()
+            try:
+                size = self.measure()
+            except OSError:  # the next copy reports why
+                size = None
+            _respond([size, self._free_bytes()])
+            due_s = time.monotonic() + (time.thread_time() - before_s) * PAUSE_FACTOR
+            time.sleep(CHECK_S)
+            while time.monotonic() < due_s and self._free_bytes() > free - GROWTH_BYTES:
+                time.sleep(CHECK_S)
+
+    def _free_bytes(self) -> int:
+        return shutil.disk_usage(self._folder).free
+
+
+def _respond(result: object) -> None:
+    sys.stdout.buffer.write(json.dumps(result).encode() + b"\n")
+    sys.stdout.buffer.flush()
+
+
+def main(parent: str, folder: str, has_subordinate_ids: str) -> None:
+    try:
+        root_id = new_users().root_id if has_subordinate_ids else None
+        die_with(int(parent))
+        jobs = Jobs(Path(folder), root_id)
+        for line in sys.stdin.buffer:
+            job, *arguments = json.loads(line)
+            _respond(getattr(jobs, job)(*arguments))
+    except OSError as error:
+        sys.exit(error.strerror or str(error))
+    except Corrupt as error:
+        sys.exit(str(error))

@@ -1,0 +1,27 @@
+"""The names in the folder of a volume, and what a process gets of it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+VOLUMES: Final = "volumes"
+"""In a node's directory. It has a folder MODEL.ID.EPOCH for each volume, with the names below."""
+FILES: Final = "files"
+"""Only this is in the app's reach."""
+MIRROR: Final = "mirror"
+LOCK: Final = "lock"
+CLUSTER: Final = "cluster"
+"""Has the id of the cluster whose log last named the folder."""
+SUBORDINATE: Final = "subordinate"
+"""Exists if files may belong to a container's ids."""
+RELEASED: Final = "released"
+"""Has the number of the copy that was made for a move, until a process starts again."""
+
+
+class VolumeMount(NamedTuple):
+    """The volume of one process."""
+
+    files: str
+    paths: Sequence[str]
+    lock: int  # a descriptor, which it keeps open

@@ -1,0 +1,68 @@
+"""Turns a volume's files into a copy, and back. `root_id` is as in `owners.in_container`."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+from idunno.formats import volume_copies
+from idunno.formats.volume_copies import FILE, FOLDER, HARD_LINK, LINK, NO_ID, Entry
+from idunno.sandbox.volumes import trees
+from idunno.sandbox.volumes.owners import in_container, usable_mode
+from idunno.sandbox.volumes.parts import Content
+
+
+def entries(top: Path, root_id: int | None) -> Iterator[tuple[Entry, trees.Found]]:
+    """Pipes, sockets and devices hold no data, and are left out."""
+    first_paths: dict[int, str] = {}
+    for found in trees.walk(top):
+        status = found.status
+        user, group = in_container(status.st_uid, root_id), in_container(status.st_gid, root_id)
+        entry = Entry(found.path, FILE, stat.S_IMODE(status.st_mode), user, group, status.st_mtime_ns)
+        if stat.S_ISDIR(status.st_mode):
+            yield entry._replace(kind=FOLDER, modified_ns=0), found  # a passing lock file is no change
+        elif stat.S_ISLNK(status.st_mode):
+            yield entry._replace(kind=LINK, target=os.readlink("", dir_fd=found.descriptor)), found
+        elif status.st_ino in first_paths:
+            yield entry._replace(kind=HARD_LINK, target=first_paths[status.st_ino]), found
+        elif stat.S_ISREG(status.st_mode):
+            if status.st_nlink > 1:
+                first_paths[status.st_ino] = found.path
+            yield entry._replace(size=status.st_size), found
+
+
+def content(top: Path, root_id: int | None) -> Content:
+    """That of files which no process uses."""
+    for entry, found in entries(top, root_id):
+        yield entry, trees.pieces_of(found) if entry.kind == FILE else ()
+
+
+def unpack(source: BinaryIO, top: Path, root_id: int | None) -> None:
+    """Create the folder from a copy, and sync it. Raises Corrupt and OSError."""
+    top.mkdir()
+    for entry in volume_copies.unpack(source, top):
+        path, mode = top / entry.path, entry.mode & ~stat.S_ISUID
+        if entry.kind == LINK:
+            path.symlink_to(entry.target)
+        if root_id is None or entry.user == NO_ID:
+            mode = usable_mode(mode, is_folder=entry.kind == FOLDER)
+        else:
+            _set_owner(path, entry, root_id)
+        if entry.kind in (FILE, FOLDER):
+            path.chmod(mode)
+        if entry.kind == FILE:
+            os.utime(path, ns=(entry.modified_ns, entry.modified_ns))
+    trees.sync_tree(top)
+
+
+def _set_owner(path: Path, entry: Entry, root_id: int) -> None:
+    try:
+        os.lchown(path, root_id + max(0, entry.user), root_id + max(0, entry.group))
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        os.lchown(path, root_id, root_id)  # this node has fewer subordinate ids

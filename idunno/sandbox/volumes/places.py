@@ -1,0 +1,176 @@
+"""Where a volume stores each of its paths, and their first fill. No process may use it meanwhile.
+
+`data` is stored as `data`, `~/data` as `_home/data`, and `/data` as `_root/data`. A container
+knows that `/app/data` is `data`. Both spellings are recorded, so the files are still found after
+a change of the setting, of the working directory, or to the sandbox.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import posixpath
+import shutil
+import stat
+from collections.abc import Callable, Sequence
+from pathlib import Path, PurePosixPath
+from typing import Final, NamedTuple
+
+from idunno.formats.volume_copies import PLACES_FILE
+from idunno.sandbox.volumes import trees
+
+RECORD_BYTES_MAX: Final = 1024 * 1024
+SQLITE_JOURNALS: Final = ("-wal", "-journal")
+UNFINISHED: Final = ".idunno-unfinished"
+SetOwner = Callable[[Path, os.stat_result | None], None]
+"""Gets a new entry of the volume, and the status of its original if it has one."""
+
+
+class Place(NamedTuple):
+    """Where the files of one path are. A file need not exist."""
+
+    path: Path
+    is_file: bool
+
+
+class Places:
+    """Those of the volume in `top`. `follows`: whether a link among the originals stands for its
+    target. All methods raise OSError."""
+
+    def __init__(
+        self,
+        top: Path,
+        set_owner: SetOwner = lambda path, original: None,
+        follows: Callable[[Path], bool] = lambda link: False,
+    ) -> None:
+        self._top, self._set_owner, self._follows = top, set_owner, follows
+        self._known = _read(top / PLACES_FILE)
+
+    def other_spellings(self, path: str) -> list[str]:
+        place = self._known.get(posixpath.normpath(path))
+        return [spelling for spelling, its in self._known.items() if its == place]
+
+    def prepare(self, path: str, original: Path, spellings: Sequence[str] = ()) -> Place:
+        """The place of a path, which is filled from `original` at its first use. `spellings`: all
+        that mean this path, the most portable one first."""
+        own = posixpath.normpath(path)
+        known = next(filter(None, map(self._find, [own, *spellings])), "")
+        name = known or _default_place(spellings[0] if spellings else own)
+        place = self._with_parents(name)
+        is_file = _is_file(path, place, original)
+        if not known:
+            self._fill(original, place)
+            for ending in SQLITE_JOURNALS if is_file else ():
+                self._fill(Path(f"{original}{ending}"), Path(f"{place}{ending}"))
+        if not is_file:
+            self._make_folder(place)
+        self._record(dict.fromkeys([*spellings, own], name))
+        return Place(place, is_file)
+
+    def _find(self, spelling: str) -> str:
+        """A path in a folder of the volume has its place there."""
+        path = PurePosixPath(spelling)
+        for one in (path, *path.parents):
+            if (place := self._known.get(str(one))) is not None:
+                return str(place / path.relative_to(one))
+        return ""
+
+    def _with_parents(self, name: str) -> Path:
+        """The app may have left links, or changed the record."""
+        place = self._top
+        for part in name.split("/"):
+            self._make_folder(place)
+            place /= part
+            if part in ("", ".", "..") or place.is_symlink():
+                raise OSError(f"{name[:200]!r} is reached through a link in the volume: name the link's target")
+        return place
+
+    def _make_folder(self, folder: Path) -> None:
+        if not folder.is_dir():
+            folder.mkdir()
+            folder.chmod(0o777)  # an entry point may start its server as another user
+            self._set_owner(folder, None)
+            trees.sync(folder.parent)
+
+    def _fill(self, original: Path, place: Path) -> None:
+        """A folder exists already if a path in it was set earlier. It gets what it lacks."""
+        if _is_real_folder(place) and self._is_folder(original):
+            for name in os.listdir(original):
+                self._fill(original / name, place / name)
+        elif os.path.lexists(original) and not os.path.lexists(place):
+            unfinished = place.with_name(UNFINISHED)
+            remove(unfinished)
+            if self._copy(original, unfinished):
+                trees.sync_tree(unfinished)
+                unfinished.rename(place)
+                trees.sync(place.parent)
+
+    def _copy(self, original: Path, target: Path) -> bool:
+        """Returns False for a pipe, socket or device, which is left out."""
+        status = self._status(original)
+        if stat.S_ISLNK(status.st_mode):
+            target.symlink_to(os.readlink(original))
+        elif stat.S_ISDIR(status.st_mode):
+            target.mkdir()
+            target.chmod(status.st_mode & 0o777 | 0o700)
+            for name in os.listdir(original):
+                self._copy(original / name, target / name)
+        elif stat.S_ISREG(status.st_mode):
+            shutil.copyfile(original, target)
+            target.chmod(status.st_mode & 0o777 | 0o600)
+        else:
+            return False
+        self._set_owner(target, status)
+        return True
+
+    def _status(self, original: Path) -> os.stat_result:
+        return original.stat(follow_symlinks=original.is_symlink() and self._follows(original))
+
+    def _is_folder(self, original: Path) -> bool:
+        return os.path.lexists(original) and stat.S_ISDIR(self._status(original).st_mode)
+
+    def _record(self, places: dict[str, str]) -> None:
+        if not places.keys() <= self._known.keys():
+            self._known = places | self._known
+            trees.write_atomically(self._top / PLACES_FILE, json.dumps(self._known))
+
+
+def code_refusal(path: str) -> OSError:
+    return OSError(
+        f"the volume path {path} has the app's own code, which no deploy could change any more: "
+        "name only the folders or files with its data"
+    )
+
+
+def remove(path: Path) -> None:
+    if _is_real_folder(path):
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+def _is_real_folder(path: Path) -> bool:
+    return not path.is_symlink() and path.is_dir()
+
+
+def _default_place(spelling: str) -> str:
+    if spelling.startswith("~/"):
+        return f"_home{spelling[1:]}"
+    return f"_root{spelling}" if spelling.startswith("/") else spelling
+
+
+def _is_file(path: str, place: Path, original: Path) -> bool:
+    for one in (place, original):
+        if one.exists():
+            return not one.is_dir()
+    return not path.endswith("/") and PurePosixPath(path).suffix[1:2].isalpha()
+
+
+def _read(record: Path) -> dict[str, str]:
+    """Without a valid record, each path has its default place, and keeps the files there."""
+    if record.is_symlink() or not record.is_file() or record.stat().st_size > RECORD_BYTES_MAX:
+        return {}
+    try:
+        return {spelling: str(place) for spelling, place in json.loads(record.read_bytes()).items()}
+    except (ValueError, AttributeError, RecursionError):
+        return {}

@@ -1,0 +1,137 @@
+"""Reads a folder in which an app may leave anything, also while it runs. No link is followed."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from idunno.formats.volume_copies import PIECE_BYTES_MAX
+
+ENTRY_BYTES: Final = 4 * 1024
+"""The least that a file counts for, so that the size limit also bounds their number."""
+DEPTH_MAX: Final = 200
+PATH_BYTES_MAX: Final = 3_000
+"""A copy must fit below another folder, and Linux allows 4,096."""
+
+
+class Found(NamedTuple):
+    """An entry of a walk. Its descriptor is valid until the next entry."""
+
+    path: str  # "": the top folder
+    status: os.stat_result
+    descriptor: int  # with O_PATH, which opens no pipe or device
+
+    @property
+    def handle(self) -> str:
+        """A path to this very file or folder, whatever has its name by now."""
+        return f"/proc/self/fd/{self.descriptor}"
+
+
+def walk(top: str | Path) -> Iterator[Found]:
+    """The folder and all below it, by name, and each folder before its entries. Raises OSError."""
+    with closing(os.open(top, os.O_PATH | os.O_NOFOLLOW)) as descriptor:
+        yield from _walk(Found("", os.fstat(descriptor), descriptor))
+
+
+def _walk(found: Found) -> Iterator[Found]:
+    if found.path.count("/") > DEPTH_MAX or len(os.fsencode(found.path)) > PATH_BYTES_MAX:
+        raise OSError(errno.ENAMETOOLONG, "its folders are nested too deeply")
+    yield found
+    if not stat.S_ISDIR(found.status.st_mode):
+        return
+    _allow(found, os.R_OK | os.X_OK)
+    for name in sorted(os.listdir(found.handle)):
+        try:
+            descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=found.descriptor)
+        except FileNotFoundError:  # the app has just removed it
+            continue
+        with closing(descriptor):
+            yield from _walk(Found(os.path.join(found.path, name), os.fstat(descriptor), descriptor))
+
+
+def stored_bytes(top: str | Path) -> int:
+    """Holes do not count, and the content of hard links counts once."""
+    total, linked = 0, set[int]()
+    for found in walk(top):
+        status = found.status
+        total += ENTRY_BYTES if status.st_ino in linked else max(ENTRY_BYTES, status.st_blocks * 512)
+        if status.st_nlink > 1:
+            linked.add(status.st_ino)
+    return total
+
+
+def pieces_of(found: Found) -> Iterator[tuple[int, bytes]]:
+    _allow(found, os.R_OK)
+    return pieces(found.handle, found.status.st_size)
+
+
+def pieces(path: str | Path, size: int) -> Iterator[tuple[int, bytes]]:
+    """The data in a regular file's first `size` bytes, by offset, without its holes."""
+    with closing(os.open(path, os.O_RDONLY)) as file:
+        end = 0
+        while end < size and (extent := _next_extent(file, end)):
+            start, end = extent[0], min(extent[1], size)
+            for offset in range(start, end, PIECE_BYTES_MAX):
+                if data := os.pread(file, min(PIECE_BYTES_MAX, end - offset), offset):
+                    yield offset, data
+
+
+def copy_content(found: Found, target: int) -> None:
+    """Into an empty file."""
+    with open(target, "wb", closefd=False) as file:
+        for offset, data in pieces_of(found):
+            file.seek(offset)
+            file.write(data)
+        file.truncate(found.status.st_size)
+
+
+def sync_tree(top: Path) -> None:
+    for found in walk(top):
+        if stat.S_ISREG(found.status.st_mode) or stat.S_ISDIR(found.status.st_mode):
+            sync(found.handle)
+
+
+def sync(path: str | Path) -> None:
+    with closing(os.open(path, os.O_RDONLY)) as descriptor:
+        os.fsync(descriptor)
+
+
+def write_atomically(path: Path, text: str) -> None:
+    new = path.with_name(f"{path.name}.new")
+    with suppress(FileNotFoundError):
+        new.unlink()
+    with new.open("x", encoding="utf-8") as file:
+        file.write(text)
+    sync(new)
+    new.replace(path)
+    sync(path.parent)
+
+
+@contextmanager
+def closing(descriptor: int) -> Iterator[int]:
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _next_extent(file: int, offset: int) -> tuple[int, int] | None:
+    try:
+        start = os.lseek(file, offset, os.SEEK_DATA)
+        return start, os.lseek(file, start, os.SEEK_HOLE)
+    except OSError as error:
+        if error.errno != errno.ENXIO:
+            raise
+        return None
+
+
+def _allow(found: Found, access: int) -> None:
+    """A sandboxed app can create what its own user, which is the node's, may not read."""
+    of_owner, mode = access << 6, stat.S_IMODE(found.status.st_mode)
+    if mode & of_owner != of_owner and not os.access(found.handle, access):
+        os.chmod(found.handle, mode | of_owner)

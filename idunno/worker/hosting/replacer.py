@@ -1,0 +1,52 @@
+"""Ends one process of a version in favour of another."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from idunno.base.errors import ModelFailed
+from idunno.worker.hosting.host_tasks import HostTasks
+from idunno.worker.hosting.loads import ModelLoader
+from idunno.worker.hosting.process_queue import ProcessQueue
+from idunno.worker.hosting.runner import Runner
+
+if TYPE_CHECKING:
+    from idunno.worker.hosting.host import ModelHost
+
+
+class Replacer:
+    """The part of a host that does so. A process first finishes its task and its requests."""
+
+    def __init__(self, host: ModelHost, loader: ModelLoader, queue: ProcessQueue, tasks: HostTasks) -> None:
+        self._host, self._loader, self._queue, self._tasks = host, loader, queue, tasks
+
+    async def replace(self, old: Runner) -> None:
+        """With a volume, or without memory for a second process, requests wait while the new one
+        loads."""
+        host, volumes = self._host, self._host.restarts.volumes
+        await volumes.wait(host.key)  # the old one serves while a new volume is prepared
+        while host.state in ("loading", "restarting"):
+            await self._loader.wait_for_change()
+        async with host.awake():
+            if not old.alive:
+                return
+            if volumes.is_needed(host.key):
+                await self._stop_and_start(old)
+            elif await self._loader.evict_idle_for(host.key) and self._loader.try_reserve(host.key):
+                await host.load_extra(replaces=old)
+                self._loader.notify()
+                await self.retire(old)
+            elif host.restarts.error:
+                raise ModelFailed(host.restarts.error)
+            else:
+                await self._stop_and_start(old)
+
+    async def retire(self, old: Runner) -> None:
+        """If it was the last one, the host starts another as soon as its volume allows."""
+        if await self._queue.withdraw(old):
+            await self._host.end_process(old)
+
+    async def _stop_and_start(self, old: Runner) -> None:
+        if await self._queue.withdraw(old):
+            await self._tasks.shielded(old.close())
+            await self._host.release(await self._host.renew(old), done=False)

@@ -1,0 +1,220 @@
+"""One volume on its holder: opens it, gives its versions their turns, and copies and releases it.
+
+Rule 1: A version keeps its claim between its processes. Only one that comes before it in
+        `volume_versions` takes it, so the serving version waits until a new one serves or fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final
+
+from idunno.base.errors import IdunnoError
+from idunno.base.tasks import Tasks, is_set_within
+from idunno.coordinator.state_machine.schema.volumes import OpenVolume, ReportVolume
+from idunno.coordinator.state_machine.state.registry import ERROR_MAX
+from idunno.sandbox.host.limits import DISK_RESERVE
+from idunno.sandbox.volumes.layout import CLUSTER
+from idunno.worker.core.process_spec import ProcessSpec
+from idunno.worker.hosting.runner import Runner
+from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeBusy
+from idunno.worker.storage.stored_files import on_disk
+from idunno.worker.volumes.copies import AtRest, Copies
+from idunno.worker.volumes.helper import helper_for
+from idunno.worker.volumes.holding import Holding
+from idunno.worker.volumes.writer import NO_LEASE, Writer
+
+log = logging.getLogger("idunno.worker")
+
+COPY_S: Final = 180.0
+FIRST_COPY_S: Final = 30.0
+"""After the volume is opened, and after a copy has failed once."""
+CHECK_S: Final = 5.0
+ROLLOUT_COPY_S: Final = 300.0
+"""A rollout goes on without its copy after this long, or if that fails."""
+MISSING: Final = "this node's disk lacks the folder of its volume: see `idunno docs volumes`"
+
+
+class HeldVolume:
+    """It works in the background until it is closed."""
+
+    def __init__(self, holding: Holding) -> None:
+        self.holding = holding
+        self.writer = Writer(holding, self._on_size)
+        self._copies = Copies(holding, self.writer)
+        self.changed = asyncio.Event()
+        """Set it when the record may have changed."""
+        self.is_missing = self._is_open = False
+        self._error = ""
+        self._claimant = 0  # as in rule 1
+        self._tasks = Tasks()
+        self._tasks.begin(self._follow_record(), f"volume {holding.model}")
+        self._tasks.begin(self._copy_for_ever(), f"copies of volume {holding.model}")
+
+    def obstacle(self, version: int) -> str:
+        """Why the version may not start a process; "" if it may."""
+        if not self.holding.has_lease:
+            return NO_LEASE
+        if not self._is_open:
+            return MISSING if self.is_missing else self._error or "its volume is being prepared"
+        if self.holding.record.must_release:
+            return "its volume is moving to another node"
+        order = self._versions()
+        if version not in order:
+            return "only the serving version may use its volume"
+        if self._claimant in order[: order.index(version)]:
+            return f"version {self._claimant} is starting with its volume"
+        return self.writer.quota.obstacle(self.holding.limit) if version == self.writer.version else ""
+
+    def check(self, version: int) -> None:
+        if obstacle := self.obstacle(version):
+            raise VolumeBusy(obstacle)
+
+    def is_rollout(self, version: int) -> bool:
+        return version in self._versions()[:-1]
+
+    @asynccontextmanager
+    async def turn(self, version: int, end: EndProcess) -> AsyncIterator[None]:
+        """Raises VolumeBusy."""
+        self.check(version)
+        last, self._claimant = self._claimant, version
+        if self.is_rollout(version) and last != version:
+            await self._copy_before_rollout()
+        async with self.writer.loading(end, partial(self.check, version)):
+            yield
+
+    async def start(self, version: int, spec: ProcessSpec, spawn: Spawn) -> Runner:
+        """Raises IdunnoError."""
+        if not self.writer.is_loading:
+            raise VolumeBusy("its volume was set or replaced while it started: try again")
+        return await self.writer.start(version, spec, spawn)
+
+    def leave(self, version: int) -> None:
+        if self._claimant == version:
+            self._claimant = 0
+
+    async def copy_now(self) -> None:
+        """Raises IdunnoError."""
+        if not self._is_open:
+            raise VolumeBusy(f"{self.holding.model} cannot be copied now, because {self.obstacle(0)}")
+        await self._copy(self.writer.paused)
+
+    async def size(self) -> int:
+        """Raises DiskFailed."""
+        if self._is_open and not self.writer.quota.size:
+            async with helper_for(self.holding.folder.path) as helper:
+                self.writer.quota.size = await helper.call("measure")
+        return self.writer.quota.size
+
+    async def close(self) -> None:
+        await self._tasks.end()
+        await self.writer.close()
+
+    def _versions(self) -> list[int]:
+        return [one.version for one in self.holding.machine.volume_versions(self.holding.model)]
+
+    async def _follow_record(self) -> None:
+        while self.holding.is_current:
+            self.changed.clear()
+            try:
+                await self._open()
+                if self._is_open and self.holding.record.must_release:
+                    await self._release()
+            except IdunnoError as error:
+                self._on_error(error)
+            with suppress(IdunnoError):  # it is repeated
+                await self._report()
+            await is_set_within(self.changed, CHECK_S if self._is_open or not self._error else FIRST_COPY_S)
+
+    async def _open(self) -> None:
+        holding, folder, cluster = self.holding, self.holding.folder, self.holding.machine.roster.cluster
+        if not holding.record.is_open:
+            copy = holding.record.source_copy
+            in_container = any(one.needs.container for one in holding.machine.volume_versions(holding.model)[-1:])
+            await folder.create(
+                cluster, partial(self._copies.unpack, copy) if copy else None, in_container=in_container
+            )
+            await holding.propose(OpenVolume(*holding.epoch))
+        self.is_missing = not await folder.exists()
+        if self.is_missing:
+            self._is_open = False
+            self.writer.kill_for(MISSING)
+            return
+        if not self._is_open:
+            await folder.set_mark(CLUSTER, cluster)
+            self._is_open, self._error = True, ""
+        self.writer.quota.is_disk_low = await on_disk(lambda: shutil.disk_usage(folder.path).free) < DISK_RESERVE
+
+    async def _release(self) -> None:
+        if self.writer.running is not None:
+            with suppress(IdunnoError):  # it only shortens the outage
+                await self._copies.make(self.writer.paused)
+        if self.holding.record.must_release:
+            await self._copies.release()
+
+    async def _report(self) -> None:
+        record, troubles = self.holding.record, (self._error, self._is_full(), self.is_missing)
+        if troubles != (record.error, record.is_full, record.is_missing) or record.must_release:
+            await self.holding.propose(ReportVolume(*self.holding.epoch, *troubles))
+
+    def _is_full(self) -> bool:
+        return self.writer.quota.size > self.holding.limit
+
+    def _on_size(self) -> None:
+        if self.holding.is_current and self._is_full() != self.holding.record.is_full:
+            self.changed.set()
+
+    def _on_error(self, error: IdunnoError) -> None:
+        log.warning("volume not opened or copied", extra={"model": self.holding.model, "error": str(error)})
+        self._error = str(error)[:ERROR_MAX]
+
+    async def _copy(self, at_rest: AtRest, *, precedes_rollout: bool = False) -> None:
+        try:
+            await self._copies.make(at_rest, precedes_rollout=precedes_rollout)
+            self._error = ""
+        except IdunnoError as error:
+            self._on_error(error)
+            raise
+        finally:
+            self.changed.set()
+
+    async def _copy_for_ever(self) -> None:
+        pause_s, copied_starts = FIRST_COPY_S, -1  # the processes of which all writes are in a copy
+        while True:
+            await asyncio.sleep(pause_s)
+            if not self._is_open or (copied_starts == self.writer.starts and not self._error):
+                continue
+            ended, had_error = self.writer.starts - bool(self.writer.running), bool(self._error)
+            try:
+                await self._copy(self.writer.paused)
+                pause_s, copied_starts = COPY_S, ended
+            except IdunnoError:  # it is reported
+                pause_s = COPY_S if had_error else FIRST_COPY_S
+
+    async def _copy_before_rollout(self) -> None:
+        """Returns before the upload."""
+        is_mirrored = asyncio.Event()
+
+        @asynccontextmanager
+        async def at_rest() -> AsyncIterator[None]:
+            async with self.writer.ended():
+                yield
+            is_mirrored.set()
+
+        async def copy() -> None:
+            with suppress(IdunnoError):  # it is reported
+                await self._copy(at_rest, precedes_rollout=True)
+
+        task = self._tasks.begin(copy(), f"copy of volume {self.holding.model}")
+        task.add_done_callback(lambda _: is_mirrored.set())
+        try:
+            if not await is_set_within(is_mirrored, ROLLOUT_COPY_S):
+                log.warning("no copy before a rollout: it took too long", extra={"model": self.holding.model})
+        finally:
+            if not is_mirrored.is_set():
+                task.cancel()

@@ -1,0 +1,175 @@
+"""The one process of a volume: starts it under the lock, watches it, pauses it and ends it."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Final
+
+from idunno.base.errors import DiskFailed, NotReady
+from idunno.base.tasks import Tasks, abandon, end, in_thread, is_set_within
+from idunno.models.hosted.volumes import LEASE_S
+from idunno.sandbox.host.limits import DISK_RESERVE
+from idunno.sandbox.volumes.layout import VolumeMount
+from idunno.sandbox.volumes.pausing import Writers
+from idunno.worker.core.process_spec import ProcessSpec
+from idunno.worker.core.volume_quota import VolumeQuota
+from idunno.worker.hosting.runner import Runner
+from idunno.worker.hosting.volume_access import EndProcess, Spawn
+from idunno.worker.storage.stored_files import on_disk
+from idunno.worker.volumes.helper import Helper, helper_for
+from idunno.worker.volumes.holding import Holding
+
+log = logging.getLogger("idunno.worker")
+
+CHECK_S: Final = 0.5
+FIRST_SIZE_S: Final = 2.0
+"""How long a start waits for the size from which its growth counts."""
+END_S: Final = 60.0
+"""For a process's task, open requests and shutdown together."""
+NO_LEASE: Final = f"no leader has confirmed within {LEASE_S:g} s that this node holds its volume: see `idunno status`"
+
+
+class Writer:
+    """`on_size` is called after each measurement."""
+
+    def __init__(self, holding: Holding, on_size: Callable[[], None]) -> None:
+        self._holding, self._on_size = holding, on_size
+        self.quota = VolumeQuota(holding.model)
+        self.version = 0  # of the last process
+        self.starts = 0
+        self.is_loading = False
+        self._turn = asyncio.Lock()  # held during a load, and while the files must not change
+        self._runner: Runner | None = None
+        self._in_container = False
+        self._end: EndProcess | None = None
+        self._tasks = Tasks()
+
+    @property
+    def running(self) -> Runner | None:
+        return self._runner if self._runner is not None and self._runner.alive else None
+
+    @asynccontextmanager
+    async def loading(self, end_process: EndProcess, check: Callable[[], None]) -> AsyncIterator[None]:
+        """End the present process for another. `check` raises if that may no longer start."""
+        async with self._turn:
+            check()
+            await self._end_process()
+            self._end, self.is_loading = end_process, True
+            try:
+                yield
+            finally:
+                self.is_loading = False
+
+    async def start(self, version: int, spec: ProcessSpec, spawn: Spawn) -> Runner:
+        """Raises IdunnoError."""
+        folder, measured = self._holding.folder, asyncio.Event()
+        async with folder.locked() as lock:
+            await self._tasks.end()
+            await folder.prepare_start(in_container=bool(spec.image))
+            mount = VolumeMount(str(folder.files), spec.settings.volumes, lock)
+            runner = await spawn(dataclasses.replace(spec, volume=mount))
+        self.quota.on_start(is_other_version=version != self.version)
+        self._runner, self._in_container, self.version = runner, bool(spec.image), version
+        self.starts += 1
+        self._tasks.begin(self._guard(runner, measured), f"guard of volume {self._holding.model}")
+        try:
+            await is_set_within(measured, FIRST_SIZE_S)
+        except BaseException:
+            await runner.close()
+            raise
+        return runner
+
+    async def mapped_inodes(self) -> list[int]:
+        if (runner := self.running) is None:
+            return []
+        return await on_disk(Writers(runner.pid, in_container=self._in_container).mapped_inodes)
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """No file changes in this context. Raises IdunnoError."""
+        async with self._turn, self._stopped(runner) if (runner := self.running) else self._holding.folder.locked():
+            yield
+
+    @asynccontextmanager
+    async def ended(self) -> AsyncIterator[None]:
+        """As `paused`, after the process has finished its requests and ended."""
+        async with self._turn:
+            await self._end_process()
+            async with self._holding.folder.locked():
+                yield
+
+    def kill_for(self, reason: str) -> None:
+        if (runner := self.running) is not None:
+            runner.kill_for(reason)
+
+    async def close(self) -> None:
+        await self._tasks.end()
+
+    @asynccontextmanager
+    async def _stopped(self, runner: Runner) -> AsyncIterator[None]:
+        writers = Writers(runner.pid, in_container=self._in_container)
+        with runner.excused():
+            try:
+                await in_thread(writers.stop)
+                if not runner.alive:  # its container may be writing still
+                    raise NotReady("the app's process ended during the copy of its volume: try again")
+                yield
+            except OSError as error:
+                raise NotReady(f"the app cannot be paused for a copy: {error}; try again") from None
+            finally:
+                writers.resume()
+
+    async def _end_process(self) -> None:
+        if (runner := self.running) is None or self._end is None:
+            return
+        try:
+            async with asyncio.timeout(END_S):
+                await self._end(runner)
+        except TimeoutError:
+            runner.kill_for(f"it did not give up its volume within {END_S:g} s")
+
+    async def _guard(self, runner: Runner, measured: asyncio.Event) -> None:
+        watch = self._tasks.begin(self._watch(runner, measured), f"size of volume {self._holding.model}")
+        while runner.alive:
+            if not self._holding.has_lease:
+                runner.kill_for(NO_LEASE)
+            await asyncio.sleep(CHECK_S)
+        await end(watch)
+
+    async def _watch(self, runner: Runner, measured: asyncio.Event) -> None:
+        while runner.alive:
+            try:
+                async with helper_for(self._holding.folder.path) as helper:
+                    await helper.send("watch", runner.pid, self._helper_deadline_s())
+                    renewals = asyncio.create_task(self._pass_on_lease(helper))
+                    try:
+                        await self._enforce_size(helper, runner, measured)
+                        return
+                    finally:
+                        await abandon(renewals)
+            except DiskFailed as error:
+                log.warning("volume not measured", extra={"model": self._holding.model, "error": str(error)})
+                await asyncio.sleep(FIRST_SIZE_S)
+
+    async def _enforce_size(self, helper: Helper, runner: Runner, measured: asyncio.Event) -> None:
+        reason = ""
+        while not reason:
+            size, free = await helper.receive()
+            self.quota.is_disk_low = free < DISK_RESERVE
+            reason = self.quota.on_measured(size, self._holding.limit)
+            measured.set()
+            self._on_size()
+        runner.kill_for(reason)
+
+    async def _pass_on_lease(self, helper: Helper) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            await helper.send(self._helper_deadline_s())
+
+    def _helper_deadline_s(self) -> float:
+        """The node acts first, since it can say why."""
+        return self._holding.lease_ends_s + 2 * CHECK_S
