@@ -67,6 +67,8 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
         raise InvalidArgument(
             f"{plan.model} has secrets ({some_of(names)}), which stay in the cluster: omit local=True"
         )
+    if config.volumes:
+        raise InvalidArgument(f"{plan.model} has a volume, which stays on its worker: omit local=True")
     if config.env and pinned.kind not in WITHOUT_CODE:  # they are not pinned, and others may have set them
         raise InvalidArgument(
             f"the settings of {plan.model} have variables ({some_of(list(config.env))}), which apply only in the "

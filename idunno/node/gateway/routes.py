@@ -105,7 +105,7 @@ class GatewayRoutes:
             model
             for model, versions in self._versions.items()
             if any(version.record.needs or version.is_typed != is_typed for version in versions.values())
-            or self._machine.holder_of(model)
+            or any(version.record.configured.has_volume for version in versions.values())
         ]
 
     async def stop(self) -> None:
@@ -144,11 +144,13 @@ class GatewayRoutes:
     def _why_nowhere(self, record: ModelRecord) -> str:
         """Why its requests need not wait. They do wait for a volume's holder that restarts."""
         machine = self._machine
-        node = machine.holder_of(record.model)
-        holder = machine.roster.find(node) if node else None
-        if record.state == "failed" or (holder is not None and holder.presence == "stopped"):
+        if record.state == "failed":
             return ""
-        return fitting.why_volume_is_away(machine, record.model) or fitting.why_none(machine.roster, record)
+        if record.configured.has_volume and (node := machine.holder_of(record.model)):
+            holder = machine.roster.find(node)
+            is_stopped = holder is not None and holder.presence == "stopped"
+            return "" if is_stopped else fitting.why_volume_is_away(machine, record.model)
+        return fitting.why_none(machine.roster, record)
 
     async def _fetch(self, store: FileClient, version: _VersionState) -> None:
         record = version.record

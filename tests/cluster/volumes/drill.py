@@ -107,13 +107,13 @@ class Drill:
                 self.cluster.command(*words)
                 after = self.next_write()
                 assert (after["label"], after["process"] != before["process"]) == (1, True), words
-        assert not failures
+        assert not failures, failures
 
     def move(self) -> None:
         before = self.holder()
         with self.writing() as failures:
             assert self.cluster.json("volume", "move", "notes", timeout_s=180)["node"] != before
-        assert not failures
+        assert not failures, failures
 
     def stop_holder(self) -> None:
         holder = self.holder()
@@ -123,7 +123,7 @@ class Drill:
                 until(lambda: find_holder(self.cluster.directory / holder) is None, "the node's end")
                 self.wait_for_alarm(holder)
                 self.cluster.start_node(holder)
-            assert how == signal.SIGKILL or not failures
+            assert how == signal.SIGKILL or not failures, failures
             assert self.holder() == holder
 
     def heal_partition(self) -> None:
@@ -141,7 +141,7 @@ class Drill:
         holder = self.holder()
         with self.writing(without=holder) as failures:
             assert "has moved" in self.cluster.command("leave", holder, where=self.beside(holder), timeout_s=180)
-        assert not failures
+        assert not failures, failures
         self.retire(holder)
 
     def lose_holder(self) -> None:

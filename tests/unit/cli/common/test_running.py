@@ -51,7 +51,7 @@ def test_all_commands_of_this_version_are_there() -> None:
     promised = (
         "up down init join node leave remove pause resume recover snapshot restore dump upgrade chat clock "
         "login logins logout token users network try config secret members status "
-        "put get get-versions versions ls where store delete retain trash repair scrub "
+        "put get get-versions versions ls where store delete retain trash repair scrub volume "
         "deploy rollback restart undeploy models predict infer jobs cancel forget results rates times batch-size assignments "
         "notify track feedback drift location schedule owner audit retention "
         "explain grep logs docs shell promote app apply export service train trainings top doctor trace dashboard stream"
