@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar
     from idunno.client.api import Cluster
     from idunno.client.deploy.request import DeployRequest
+    from idunno.client.fetching.planning import Earlier
     from idunno.models.signature import Signature
     from idunno.scheduler.api.applications import ModelSettings
     from idunno.scheduler.api.calls import ModelInfo
@@ -179,6 +180,9 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     With --container, any HTTP server runs, with its own Python and system packages. PATH may then
     be a Dockerfile. image:REGISTRY/NAME:TAG and image:./saved.tar are images that are already
     built: see `idunno docs containers`.
+
+    With --fetch, the weights that a project downloads become part of its versions, and workers
+    need no internet: see `idunno docs fetch`.
 
     PATH may also be s3://BUCKET/KEY, hf:ORG/NAME[@REVISION] for a model on the Hugging Face Hub, or
     a folder that save_pretrained has written. With openai:URL[,URL...], an admin deploys
@@ -421,9 +425,9 @@ def _version_notes(info: ModelInfo, options: DeployOptions, urls: WebUrls) -> It
         yield from (f"it is served at {url}" for url in urls.shown())
 
 
-def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool]:
-    """The request of a dry run, with the settings of its name if a cluster answers, and whether
-    the name remembers a container."""
+def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool, Earlier | None]:
+    """The request of a dry run, with the settings of its name if a cluster answers, whether the
+    name remembers a container, and the fetched files that it would keep."""
     import asyncio
 
     from idunno.client.connection.locate import locate
@@ -437,11 +441,14 @@ def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool]:
     except (IdunnoError, OSError) as error:
         if is_expected:
             note(f"the settings of {request.model} are not considered: {error}")
-        return request, False
+        return request, False, None
 
 
-async def _read_settings(request: DeployRequest, where: str | None, timeout_s: float) -> tuple[DeployRequest, bool]:
+async def _read_settings(
+    request: DeployRequest, where: str | None, timeout_s: float
+) -> tuple[DeployRequest, bool, Earlier | None]:
     from idunno.client.deploy.container_choice import remembers_container
+    from idunno.client.fetching.planning import earlier_files
     from idunno.client.serving.stored import kept_files
     from idunno.features.config.client import config_of
 
@@ -449,7 +456,8 @@ async def _read_settings(request: DeployRequest, where: str | None, timeout_s: f
         config = await config_of(cluster, request.model)
         kept = await kept_files(cluster, request.model, config)
         has_container = await remembers_container(cluster, request.model)
-    return replace(request, project=replace(request.project, config=config, kept_files=kept)), has_container
+        earlier = await earlier_files(cluster, request.model, request.project)
+    return replace(request, project=replace(request.project, config=config, kept_files=kept)), has_container, earlier
 
 
 def _show_plan(request: DeployRequest, path: str) -> None:
@@ -457,8 +465,8 @@ def _show_plan(request: DeployRequest, path: str) -> None:
     from idunno.models.kinds import size_text
     from idunno.models.projects.sending import summary
 
-    request, has_container = _with_settings(request)
-    plan = dry_run(request, path, remembers_container=has_container)
+    request, has_container, earlier = _with_settings(request)
+    plan = dry_run(request, path, remembers_container=has_container, earlier=earlier)
     lines = [f"{request.model} would be of kind {plan.runtime}", *plan.notes]
     lines.append("the build gets:" if plan.dockerfile else "sent:")
     lines += [f"  {file} ({size_text(size)})" for file, size in list(plan.files.items())[:FILES_SHOWN]]

@@ -10,7 +10,7 @@ import click
 import msgspec
 from msgspec.structs import asdict
 
-from idunno.base.errors import NotFound
+from idunno.base.errors import NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.cli.commands.applications import show_application
 from idunno.cli.common import render
@@ -18,6 +18,7 @@ from idunno.cli.common.quorum import with_quorum
 from idunno.cli.common.running import result, work
 from idunno.cli.common.web_urls import web_urls
 from idunno.client.api import Cluster
+from idunno.client.fetching.stored import has_fetched, index_of
 from idunno.client.serving.signatures import HOW_TO_MERGE, ModelSignature, could_merge, parts_of
 from idunno.client.serving.stored import container_of
 from idunno.features.accuracy import cli as accuracy
@@ -31,12 +32,14 @@ from idunno.features.gpus.core.findings import described
 from idunno.features.refusals.client import container_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
+from idunno.models.fetched import listing
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import BUILT_IN, kind
 from idunno.models.runs.supplied import unsupplied
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import ModelInfo
 
 NAMES_SHOWN: Final = 8
@@ -73,6 +76,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         app = info if found.kind == WEB else None
         container = await container_of(cluster, found.model, found.version) if app else None
         may_run_code = found.kind not in BUILT_IN or kind(found.kind).runs_code
+        fetched, fetched_json = await _fetched(cluster, found) if may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         why = _why_not_serving(info)
         page = [
@@ -80,6 +84,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *_page(found, mismatched, urls.shown(), parts),
             *_settings(found.model, settings),
             *_container(container),
+            *fetched,
             *_processes(app),
             *canary.lines(judged),
             *drift.lines(days),
@@ -93,6 +98,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document |= {"config": config} if config else {}
         document |= {"sandbox_warnings": warnings} if warnings else {}
         document |= urls.json_fields()
+        document |= fetched_json
         document |= {"one_process": app.one_process} if app else {}
         document |= {"container": _container_json(container)} if container else {}
         document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
@@ -142,6 +148,20 @@ def _settings(model: str, settings: Sequence[Setting]) -> Iterator[str]:
     for one in of_name:
         line = f"  {one.key} = {one.value}" if one.value else f"  {one.key}"
         yield f"{line} (overridden by a flag of this version)" if one.overridden_by else line
+
+
+async def _fetched(cluster: Cluster, found: ModelSignature) -> tuple[list[str], dict[str, object]]:
+    """The lines and the JSON fields on the version's fetched files."""
+    stored = await cluster._call(STORED_MODEL, ByVersion(found.model, found.version))
+    if not has_fetched(stored):
+        return [], {}
+    try:
+        index = await index_of(cluster, stored)
+    except PermissionDenied:
+        return ["fetched: files that only its owners and admins can list"], {"fetched": {}}
+    files = {listing.shown(path, index): size for path, size in index.files.items()}
+    lines = [f"fetched: {listing.amount(index)}", *listing.kept_lines(index)]
+    return lines, {"fetched": {"size": index.size, "files": files}}
 
 
 def _container(container: Container | None) -> Iterator[str]:

@@ -86,7 +86,7 @@ class Engine:
     async def pull(self, reference: str, platform: str, deadline: Deadline, on_line: Callable[[str], None]) -> None:
         """Raises InvalidArgument."""
         outcome = await run_command([self.name, "pull", "--platform", platform, reference], deadline, on_line)
-        self._check(outcome, f"could not pull {reference}", "check the image's name, and that its registry answers")
+        self.check(outcome, f"could not pull {reference}", "check the image's name, and that its registry answers")
 
     async def build(
         self,
@@ -111,7 +111,7 @@ class Engine:
         if self.name == DOCKER or platform != self.platform:
             words += ["--platform", platform]
         outcome = await run_command([*words, *arguments], deadline, read, _DOCKER_VARIABLES)
-        self._check(outcome, "could not build the image", "correct that, and run the command again")
+        self.check(outcome, "could not build the image", "correct that, and run the command again")
 
     async def _builds_with(self, flag: str) -> bool:
         lines: list[str] = []
@@ -121,13 +121,13 @@ class Engine:
     async def save(self, reference: str, archive: Path, deadline: Deadline) -> None:
         """Raises InvalidArgument."""
         outcome = await run_command([self.name, "save", "--output", str(archive), reference], deadline)
-        self._check(outcome, "could not export the image", f"check that it can write to {archive.parent.parent}")
+        self.check(outcome, "could not export the image", f"check that it can write to {archive.parent.parent}")
 
     @asynccontextmanager
     async def building(self, project: str, deploy: str) -> AsyncIterator[BuiltImages]:
         """The block of one build. Its images then replace the project's former ones, because an
         engine deletes the cached steps of an image with its last tag. `deploy` is a unique name."""
-        built = BuiltImages(_BUILDING + deploy)
+        built = BuiltImages(temporary_tag(deploy))
         lasting = f"{CACHE_REPOSITORY}:{re.sub(r'[^A-Za-z0-9_.-]', '_', project)[:120]}"
         try:
             yield built
@@ -139,10 +139,11 @@ class Engine:
                         await self._keep(image, f"{lasting}.stage{stage}")
 
     async def forget(self, deploys: Sequence[str]) -> None:
-        """Remove the images of deploys that were killed in `building`."""
+        """Remove the containers and temporary images of deploys that have ended, or were killed."""
         for deploy in deploys:
             with suppress(Unavailable):
-                await self._run("rmi", _BUILDING + deploy)
+                await self._run("rm", "--force", "--volumes", deploy)
+                await self._run("rmi", temporary_tag(deploy))
 
     async def _keep(self, image: str, tag: str) -> bool:
         """Move the tag, and remove an image that it alone has kept. False: there is no `image`."""
@@ -156,13 +157,18 @@ class Engine:
     async def _run(self, *arguments: str) -> Outcome:
         return await run_command([self.name, *arguments], Deadline(None, QUERY_S))
 
-    def _check(self, outcome: Outcome, what: str, advice: str) -> None:
+    def check(self, outcome: Outcome, what: str, advice: str) -> None:
+        """Raises InvalidArgument if the command has failed."""
         if outcome.succeeded:
             return
         known = [text for sign, text in _ADVICE.items() if re.search(sign, outcome.indented)]
         if known:
             advice = known[0].format(engine=self.name)
         raise InvalidArgument(f"{self.name} {what}:\n\n{outcome.indented}\n\n{advice}")
+
+
+def temporary_tag(deploy: str) -> str:
+    return _BUILDING + deploy
 
 
 async def find_engine() -> Engine:

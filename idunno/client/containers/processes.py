@@ -10,7 +10,7 @@ import subprocess
 import sys
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -43,17 +43,19 @@ async def run_command(
     deadline: Deadline,
     on_line: Callable[[str], None] | None = None,
     variables: Mapping[str, str] | None = None,
+    source: Path | None = None,
 ) -> Outcome:
     """Each line renews a default deadline. The command ends with this call, also if that is
-    cancelled. Raises Unavailable at the deadline, and OSError."""
-    process = await asyncio.create_subprocess_exec(
-        *words,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        env={**os.environ, **(variables or {})},
-        start_new_session=True,  # so that one signal reaches its helpers too
-    )
+    cancelled. `source`: its input. Raises Unavailable at the deadline, and OSError."""
+    with open(source or os.devnull, "rb") as given:  # noqa: ASYNC230
+        process = await asyncio.create_subprocess_exec(
+            *words,
+            stdin=given,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env={**os.environ, **(variables or {})},
+            start_new_session=True,  # so that one signal reaches its helpers too
+        )
     assert process.stdout is not None
     lines = deque[str](maxlen=LINES_KEPT)
     try:
@@ -70,6 +72,23 @@ async def run_command(
     finally:
         await _stop(process)
     return Outcome(status == 0, list(lines))
+
+
+@asynccontextmanager
+async def piped_command(words: Sequence[str]) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """The output and the input of a command, which should end with its input. Raises OSError."""
+    process = await asyncio.create_subprocess_exec(
+        *words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True
+    )
+    assert process.stdout is not None and process.stdin is not None
+    try:
+        yield process.stdout, process.stdin
+    finally:
+        process.stdin.close()
+        try:
+            await _await_end(process)
+        finally:
+            await _stop(process)
 
 
 async def _lines(stream: asyncio.StreamReader, deadline: Deadline) -> AsyncIterator[str]:

@@ -22,6 +22,7 @@ from idunno.client.containers.exports import export_image
 from idunno.client.declarations import cluster_file, omissions
 from idunno.client.declarations.cluster_file import ClusterFile, ModelEntry
 from idunno.client.declarations.current import claimed_names, entry_with, own_name, tracking_of
+from idunno.client.fetching.stored import export_fetched, has_fetched
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.hub.sources import PREFIX
 from idunno.client.serving.stored import is_stored, origin_of_version, stored_bytes, stored_run_files, stored_spec
@@ -123,6 +124,7 @@ async def _model_entry(
         folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
         try:
             await export_image(cluster, stored, spec.launch.container.image, folder / EXPORTED_IMAGE)
+            await export_fetched(cluster, stored, folder)
         except PermissionDenied:
             entry = bare
             omitted.append("its image, which only its owners and admins can read")
@@ -131,11 +133,19 @@ async def _model_entry(
             entry = replace(bare, path=await asyncio.to_thread(lambda: os.path.relpath(folder, start)))
     elif models is not None:
         folder = models / f"{check_label('model', info.model)}-{stored.settings.version}"
-        await _fetch_model(cluster, stored, folder)
-        place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, start)
-        entry = replace(bare, path=place, api=api)
+        try:
+            await export_fetched(cluster, stored, folder)
+        except PermissionDenied:
+            entry = bare
+            omitted.append("its fetched files, which only its owners and admins can read")
+        else:
+            await _fetch_model(cluster, stored, folder)
+            place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, start)
+            entry = replace(bare, path=place, api=api)
     else:
         entry = _with_source(bare, info, await origin_of_version(cluster, stored), spec)
+        if entry.path and has_fetched(stored):
+            omitted.append("its fetched files; in another cluster, it needs `fetch = true`")
 
     access = stored.access or Access(config.secrets, config.network)
     if entry.path and access and stored.other_authors != []:

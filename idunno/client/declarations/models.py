@@ -24,6 +24,8 @@ from idunno.client.deploy.container_choice import choose_container
 from idunno.client.deploy.finding import NO_PROJECT, find_files, project_at
 from idunno.client.deploy.request import DeployRequest, Listener, Rollout
 from idunno.client.deploy.steps import run_deploy
+from idunno.client.fetching.planning import check_can_fetch, export_at
+from idunno.client.fetching.stored import is_fetched_as_declared
 from idunno.client.hub.downloads import STALL_S, pin
 from idunno.client.hub.sources import source_of
 from idunno.client.serving.stored import is_stored, origin_of_version, stored_run_files
@@ -78,6 +80,8 @@ async def model_steps(
     if entry.canary or entry.strict:
         await cluster._check_upgraded(7, "a file with canary or strict")
     request = _request(name, entry, folder, keep_owner=keep_owner)
+    if request.project.fetches:  # before the first change
+        await check_can_fetch(cluster, request.project, is_unattended=False)
     config = await config_of(cluster, name) if entry.config is None else entry.config  # as the deploy will find it
     provisions = await provisions_of(cluster, name, request.project, request.secrets, request.ports, config)
     resolved, fingerprint, is_serving, is_container = await _wanted(cluster, entry, request, provisions, folder, stored)
@@ -85,7 +89,8 @@ async def model_steps(
     provisions.check_source(resolved.source, alias)
     shown = f"{alias} ({resolved.source})" if alias else entry.path
     request = replace(request, path=replace(resolved, followed=FROM_FILE + alias, inherits_needs=False))
-    listener = Listener(told=log.warning) if is_container else Listener()  # a long build must not be silent
+    is_long = is_container or request.project.fetches  # then it must not be silent
+    listener = Listener(told=log.warning) if is_long else Listener()
     if stored is None:
         await machines.check(cluster, name, entry.needs)
         return [
@@ -96,7 +101,8 @@ async def model_steps(
     flags = RecordedFlags(provisions.access, request.needs, request.counts)
     spec = run_spec(stored.runtime, await stored_run_files(cluster, stored), flags, config)
     history = stored.history
-    if not _runs_as_stored(entry, spec, provisions, stored):  # then the files do not matter
+    is_fetched = await is_fetched_as_declared(cluster, stored, request.project, export_at(resolved.path))
+    if not is_fetched or not _runs_as_stored(entry, spec, provisions, stored):  # then the files do not matter
         is_serving = False
         others = [past for past in history.deploys if past.version != history.serving]
         history = msgspec.structs.replace(history, deploys=others)

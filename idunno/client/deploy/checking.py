@@ -7,14 +7,17 @@ from typing import NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.client.connection.base import Base
-from idunno.client.deploy.container_choice import NO_GPU, choose_container
+from idunno.client.deploy.container_choice import NO_GPU, choose_container, path_of
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.fetching.planning import Earlier, check_can_fetch, earlier_files, export_at
 from idunno.client.serving.signatures import check_reference
+from idunno.client.sources.provenance import Resolved
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.core import rules
 from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
+from idunno.models.fetched.fitting import Misfit
 from idunno.models.hosted.needs import GPU
 from idunno.models.hosted.volumes import check_one_process
 from idunno.scheduler.api.canary import CanaryRule
@@ -25,6 +28,7 @@ class Checked(NamedTuple):
 
     rule: CanaryRule | None
     provisions: Provisions
+    earlier: Earlier | None = None
 
 
 async def check_request(client: Base, request: DeployRequest) -> Checked:
@@ -47,7 +51,24 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
     if request.needs.device == GPU and await choose_container(client, request):  # before advice on adding GPUs
         raise InvalidArgument(NO_GPU)
     await machines.check(client, request.model, request.needs)
-    return Checked(rule, provisions)
+    return Checked(rule, provisions, await _check_fetch(client, request))
+
+
+async def _check_fetch(client: Base, request: DeployRequest) -> Earlier | None:
+    """The fetched files that the version may keep. What a container lacks is told before its build."""
+    options = request.project
+    resolved = request.path if isinstance(request.path, Resolved) else Resolved("")
+    if options.fetches:
+        await check_can_fetch(client, options, is_unattended=resolved.is_unattended)
+    if export_at(path_of(request)):
+        return None
+    earlier = await earlier_files(client, request.model, options, is_declared=not resolved.inherits_needs)
+    if earlier is not None and not options.fetches and await choose_container(client, request):
+        try:
+            earlier.check(is_container=True)
+        except Misfit as misfit:
+            raise misfit.refusal() from None
+    return earlier
 
 
 def _check_arguments(request: DeployRequest) -> None:

@@ -73,9 +73,9 @@ async def find_container(
     expected: Iterable[Path],
     listener: Listener,
     copies: AsyncExitStack,
-) -> tuple[FoundModel, str, list[Dropped]]:
-    """The version, whose archive lasts as long as `copies`, its fingerprint, and the omitted
-    options that the listener has heard of."""
+) -> tuple[FoundModel, str, list[Dropped], Build | None]:
+    """The version, whose archive lasts as long as `copies`, its fingerprint, the omitted options
+    that the listener has heard of, and its build."""
     plan = await in_thread(container_plan, resolved.path, request, expected)
     if note := remembered_note(request):
         listener.inform(note)
@@ -96,7 +96,7 @@ async def find_container(
     progress = Progress(listener.inform, listener.building)
     made = await ImageMaker(architecture, scratch, progress, client._deadline, check_architecture).make(plan)
     found = await in_thread(container_version, plan, made.image, made.fingerprint)
-    return found, await in_thread(version_fingerprint, plan, made.fingerprint), dropped
+    return found, await in_thread(version_fingerprint, plan, made.fingerprint), dropped, plan.build
 
 
 async def _dropped_flags(client: Base, plan: ContainerPlan, request: DeployRequest) -> list[Dropped]:

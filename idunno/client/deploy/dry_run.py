@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.deploy.announcing import settings_note
@@ -14,16 +15,20 @@ from idunno.client.deploy.env_files import check_hides_secrets
 from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.fetching.planning import Earlier, export_at
 from idunno.client.serving.predictions import encoded
 from idunno.features.replicas import client as replicas
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
-from idunno.models.kinds import FoundModel, size_text
+from idunno.models.kinds import FoundModel, kind, size_text
 from idunno.models.kinds.repositories import Choices
 from idunno.models.runs.options import ProjectOptions, as_names, as_path
 from idunno.models.runs.spec import RecordedFlags, run_spec
 from idunno.models.runs.supplied import unsupplied
+
+if TYPE_CHECKING:
+    from idunno.models.builds.build import Build
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +105,13 @@ def plan_deploy(
     return dry_run(request, path)
 
 
-def dry_run(request: DeployRequest, path: str | os.PathLike[str], *, remembers_container: bool = False) -> DeployPlan:
+def dry_run(
+    request: DeployRequest,
+    path: str | os.PathLike[str],
+    *,
+    remembers_container: bool = False,
+    earlier: Earlier | None = None,
+) -> DeployPlan:
     """The steps of a deploy that need no cluster. Raises InvalidArgument, OSError."""
     access = Access(tuple(request.secrets), tuple(request.ports))
     request = replace(request, project=replace(request.project, model=request.model, access=access))
@@ -108,9 +119,9 @@ def dry_run(request: DeployRequest, path: str | os.PathLike[str], *, remembers_c
     try:
         if is_container(request, is_remembered=remembers_container):
             hint.set_container()
-            found, plan = _of_container(request, path if isinstance(path, str) else Path(path))
+            found, plan = _of_container(request, path if isinstance(path, str) else Path(path), earlier)
         else:
-            found = find_local_files(_local(path), request)
+            found = _with_fetched(find_local_files(_local(path), request), request, earlier)
             plan = _of_files(request, found)
     except InvalidArgument as error:
         hint.add_to(error)
@@ -127,7 +138,7 @@ def _local(path: str | os.PathLike[str]) -> Path:
     return local
 
 
-def _of_container(request: DeployRequest, path: str | Path) -> tuple[FoundModel, DeployPlan]:
+def _of_container(request: DeployRequest, path: str | Path, earlier: Earlier | None) -> tuple[FoundModel, DeployPlan]:
     # These would slow `import idunno`.
     from idunno.client.containers.images import linux_architecture
     from idunno.client.deploy.containers import container_plan
@@ -136,7 +147,7 @@ def _of_container(request: DeployRequest, path: str | Path) -> tuple[FoundModel,
 
     container = container_plan(path, request, _expected_files(request))
     image = read_archive(container.archive) if container.archive else None
-    found = container_version(container, image)
+    found = _with_fetched(container_version(container, image), request, earlier, container.build)
     plan = _of_files(request, found)
     if (build := container.build) is not None:
         notes = [*filter(None, [remembered_note(request)]), *build.notes(), *plan.notes]
@@ -150,6 +161,20 @@ def _of_container(request: DeployRequest, path: str | Path) -> tuple[FoundModel,
         architecture = linux_architecture(f"{image.os}/{image.architecture}")
         note = f"the image {image.id[:12]} is for {architecture}, and has {size_text(image.size)}"
     return found, replace(plan, notes=[note, *plan.notes])
+
+
+def _with_fetched(
+    found: FoundModel, request: DeployRequest, earlier: Earlier | None, build: Build | None = None
+) -> FoundModel:
+    options, export = request.project, export_at(request.path)
+    if not (options.fetches or earlier or export) or not kind(found.runtime).runs_code:
+        return found
+    # These would slow `import idunno`.
+    from idunno.client.fetching.project import Project
+    from idunno.client.fetching.step import FetchStep
+
+    spec = run_spec(found.runtime, found.run_files, RecordedFlags(options.access), options.config)
+    return FetchStep(Project(found, options, spec, build), earlier, export).planned()
 
 
 def _expected_files(request: DeployRequest) -> list[Path]:

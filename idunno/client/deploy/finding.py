@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -31,6 +31,9 @@ from idunno.models.kinds.files import made_file
 from idunno.models.runs.dropped import Dropped
 from idunno.models.runs.options import ProjectOptions
 
+if TYPE_CHECKING:
+    from idunno.models.builds.build import Build
+
 NO_PROJECT: Final = "a model of the hub, or a server"
 
 
@@ -45,6 +48,7 @@ class Source:
     fingerprint: str = ""
     checks: Sequence[Check] = ()  # it serves only after these have passed
     announced: Sequence[Dropped] = ()  # the omitted options that were told before a build
+    build: Build | None = None  # of its image
 
     @property
     def is_declared(self) -> bool:
@@ -82,8 +86,10 @@ async def find_source(
 
         expected = await asyncio.to_thread(expectation.table.files) if expectation else []
         request = replace(request, project=project)
-        found, fingerprint, dropped = await find_container(client, resolved, request, expected, listener, copies)
-        return Source(found, resolved, replace(project, container=True), resolved.source, fingerprint, checks, dropped)
+        found, fingerprint, dropped, build = await find_container(client, resolved, request, expected, listener, copies)
+        return Source(
+            found, resolved, replace(project, container=True), resolved.source, fingerprint, checks, dropped, build
+        )
     found = await find_files(client, resolved, replace(request, project=project), listener, copies)
     if expectation is not None:
         found = await asyncio.to_thread(expectation.table.withheld_from, found)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.deploy.announcing import announce_plan
 from idunno.client.deploy.checking import check_request
+from idunno.client.deploy.fetched import add_fetched
 from idunno.client.deploy.finding import find_source
 from idunno.client.deploy.hint import Hint, hinting, warn_of_needs
 from idunno.client.deploy.planning import plan_version
@@ -30,6 +31,7 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
     hint.set_config(checked.provisions.config)
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
         source = await find_source(client, request, checked.provisions, listener, copies)
+        source = await add_fetched(client, request, checked, source, listener, copies)
         await warn_of_needs(hint, source.found, listener)
         plan = await plan_version(client, request, checked, source)
         announce_plan(plan, listener)

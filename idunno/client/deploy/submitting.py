@@ -10,6 +10,7 @@ from idunno.client.connection.base import Base, Deadline, new_request
 from idunno.client.deploy.conversions import convert
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.client.fetching.stored import FetchedUpload
 from idunno.client.serving.model_files import discard_model, owner_of, put_model
 from idunno.client.serving.signatures import store_reference
 from idunno.client.sources.provenance import fingerprint_with
@@ -35,20 +36,24 @@ class Submitted(NamedTuple):
 async def upload_files(client: Base, plan: VersionPlan, deadline: Deadline, listener: Listener) -> Upload:
     request_id = new_request()
     model, found = plan.request.model, plan.source.found
-    if found.image is None:
-        return Upload(request_id, await put_model(client, model, request_id, found, deadline, listener.sent))
+    parts: list[ImageUpload | FetchedUpload] = []
+    if found.fetched is not None:
+        parts.append(FetchedUpload(client, model, request_id, found.fetched))
+    if found.image is not None:
+        from idunno.client.serving.image_files import ImageUpload  # other deploys need no reader of archives
 
-    from idunno.client.serving.image_files import ImageUpload  # other deploys need no reader of archives
-
-    image = ImageUpload(client, model, request_id, found.image)
+        parts.append(ImageUpload(client, model, request_id, found.image))
+    private: list[FileVersion] = []
     try:
-        image_files = await image.store(listener.inform, listener.sent)
-        deadline.renew_default()
-        files = await put_model(client, model, request_id, found, deadline, None)
+        for part in parts:
+            private += await part.store(listener.inform, listener.sent)
+            deadline.renew_default()
+        files = await put_model(client, model, request_id, found, deadline, None if found.image else listener.sent)
     except BaseException:
-        await image.discard()
+        for part in parts:
+            await part.discard()
         raise
-    return Upload(request_id, [*files, *image_files])
+    return Upload(request_id, [*files, *private])
 
 
 async def submit_version(

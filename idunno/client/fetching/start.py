@@ -51,7 +51,7 @@ class Started(Protocol):
         """Run it with the project's packages, folders and variables. Returns why it failed, or ""."""
 
     async def activity(self) -> int:
-        """A count of bytes that changes while the project downloads."""
+        """A number that changes while the project downloads."""
 
     async def finish(self) -> list[Added]:
         """Stop the project, and return all that it has added. The content lasts as long as the

@@ -41,7 +41,7 @@ class Attempt:
     @property
     def may_fetch(self) -> bool:
         """Whether it has no fetched files, and its deployer has not decided on them."""
-        has_files = getattr(self.found, "fetched", None) is not None
+        has_files = self.found is not None and self.found.fetched is not None
         return self.options.fetch is None and not (self.options.warm or has_files)
 
 

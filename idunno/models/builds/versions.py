@@ -45,6 +45,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         exposed=tuple(sorted(filter(None, map(_tcp_port, config.exposed_ports or ())))),
         port_variable=_tcp_port(start.variables.get("PORT", "")),
         framework=start.session_framework(),
+        has_hub_cache=image is not None and image.has_hub_cache,
         flags=recorded_flags(plan),
         fingerprint=fingerprint,
     )

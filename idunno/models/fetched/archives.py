@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
-from idunno.models.fetched.record import ARCHIVES_MAX
+from idunno.models.fetched.record import ARCHIVES_MAX, Index
 
 ALONE_BYTES: Final = 16 * 10**6
 """A larger file gets its own archive, which stays the same when other files change."""
@@ -49,6 +49,15 @@ class Archive(NamedTuple):
 
     digest: str  # its SHA-256, in hex
     path: Path
+
+
+@dataclass(frozen=True, slots=True)
+class FetchedFiles:
+    """What a deploy stores for them."""
+
+    index: Index
+    archives: Sequence[Archive] = ()
+    reused: Sequence[str] = ()  # the digests of archives that the cluster has
 
 
 def write_archives(kept: Sequence[Added], folder: Path) -> list[Archive]:

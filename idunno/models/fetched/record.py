@@ -30,11 +30,9 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     is_container: bool
     archives: Annotated[tuple[_Digest, ...], msgspec.Meta(max_length=ARCHIVES_MAX)] = ()  # the SHA-256 of each
     files: dict[str, int] = {}  # the bytes of each file, and 0 for a link
-    folders: tuple[str, ...] = ()
     places: dict[str, str] = {}  # the settings that decide where the project looks for them
     downloads: tuple[str, ...] = ()  # a hash of each download call in the source
     warm: str = ""  # a hash of the warm requests, which may have credentials
-    authors: tuple[str, ...] = ()  # the other users whose deploys have passed them on
 
     @property
     def size(self) -> int:

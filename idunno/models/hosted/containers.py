@@ -20,6 +20,7 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     exposed: tuple[int, ...] = ()  # the TCP ports of EXPOSE
     port_variable: int = 0  # the image's own value of $PORT
     framework: str = ""  # "Gradio" or "Streamlit": it has a page, whose sessions live in one process
+    has_hub_cache: bool = False  # its build has downloaded a model of the Hugging Face Hub
     # These two are for the client of the next deploy.
     flags: tuple[tuple[str, str], ...] = ()  # `--command`, `--port`, `--python` and `--apt`, with their values
     fingerprint: str = ""  # of the image's sources, or its id in the engine

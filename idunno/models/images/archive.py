@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import re
+import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -18,6 +20,8 @@ from idunno.models.images.manifests import Listed, choose_image, digest_in
 from idunno.models.images.tar_files import Contents, Member, MemberReader, open_tar, reporting_damage
 
 PIECE_BYTES: Final = 1024 * 1024
+_HUB_FOLDER: Final = re.compile(rb"models--[\w.-]+/\0")
+"""A model's folder in the cache of the Hugging Face Hub, as a tar header names it."""
 
 
 class Layer(NamedTuple):
@@ -38,6 +42,7 @@ class SavedImage:
     config: RunConfig = field(repr=False)
     config_bytes: bytes = field(repr=False)
     layers: tuple[Layer, ...]  # from the lowest up; a repeated one is listed once
+    has_hub_cache: bool = False  # as far as its verification shows, which does not decompress every layer
 
     @property
     def size(self) -> int:
@@ -51,10 +56,12 @@ def read_archive(path: Path, architecture: str = "") -> SavedImage:
     with opened(path) as tar:
         contents = Contents(tar)
         image = choose_image(contents, architecture or own_architecture())
-        layers = _verified_layers(tar, contents, image)
+        layers, has_hub_cache = _verified_layers(tar, contents, image)
     config, image_id = image.config, hashlib.sha256(image.config_bytes).hexdigest()
     run_config = config.config or RunConfig()
-    return SavedImage(path, image_id, config.architecture, config.os, run_config, image.config_bytes, layers)
+    return SavedImage(
+        path, image_id, config.architecture, config.os, run_config, image.config_bytes, layers, has_hub_cache
+    )
 
 
 @contextmanager
@@ -80,6 +87,22 @@ def layer_pieces(tar: IO[bytes], layer: Layer, piece_bytes: int = PIECE_BYTES) -
         raise damaged(f"layer {layer.digest[:12]} does not match its digest")
 
 
+def layer_headers(tar: IO[bytes], layer: Layer) -> Iterator[tarfile.TarInfo]:
+    """Those of the files in it. Raises InvalidArgument, OSError."""
+    if not layer.member.size:
+        return
+    with reporting_damage(), _decompressed(tar, layer.member) as content:
+        if layer.member.compression:
+            members = tarfile.open(fileobj=content, mode="r|", encoding="utf-8")  # noqa: SIM115
+        else:  # it seeks past the contents
+            members = tarfile.TarFile(fileobj=tar, encoding="utf-8")
+        for header in members:
+            stop_if_cancelled()
+            if not layer.member.compression and header.offset >= layer.member.offset + layer.member.size:
+                return  # the layer has no end marker
+            yield header
+
+
 def uncompressed_size(tar: IO[bytes], layer: Layer, others_bytes: int = 0) -> int:
     """A compressed layer is read and verified for this. Raises InvalidArgument as soon as it
     exceeds an image's limit, together with `others_bytes`."""
@@ -93,7 +116,8 @@ def uncompressed_size(tar: IO[bytes], layer: Layer, others_bytes: int = 0) -> in
     return size
 
 
-def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple[Layer, ...]:
+def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple[tuple[Layer, ...], bool]:
+    """Also returns `has_hub_cache`, which would otherwise cost a pass of its own."""
     names = dict(zip(image.config.layers(), image.layers, strict=True))
     layers = tuple(Layer(contents.member(name), digest) for digest, name in names.items())
     for layer in layers:
@@ -101,12 +125,13 @@ def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple
             raise InvalidArgument(
                 f"a layer is compressed with {layer.member.compression}: load the image into Podman, and save it again"
             )
-    size = 0
+    size, has_hub_cache = 0, False
     for layer in sorted(layers):
         for piece in layer_pieces(tar, _as_saved(layer, names[layer.digest])):
             size += len(piece)
             check_size(size)
-    return layers
+            has_hub_cache |= b"/models--" in piece and bool(_HUB_FOLDER.search(piece))
+    return layers, has_hub_cache
 
 
 def _as_saved(layer: Layer, name: str) -> Layer:

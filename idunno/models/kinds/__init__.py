@@ -30,6 +30,7 @@ from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.unknown import NoSingleModel, incomplete, refusal, unsupported
 
 if TYPE_CHECKING:
+    from idunno.models.fetched.archives import FetchedFiles
     from idunno.models.images.archive import SavedImage
 
 GROUP: Final = "idunno.kinds"
@@ -85,6 +86,8 @@ class FoundModel:
     """The commands that would serve an app which this model ignores."""
     image: SavedImage | None = None
     """Of a version that runs in a container. It is stored beside `files`."""
+    fetched: FetchedFiles | None = None
+    """Its downloads, whether they are new or kept. They are stored beside `files` too."""
 
     @property
     def local(self) -> list[ModelFile]:

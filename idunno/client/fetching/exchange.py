@@ -1,0 +1,63 @@
+"""One HTTP request to a started container."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import httptools
+
+from idunno.client.fetching.reaching import Streams
+from idunno.client.fetching.start import Response
+from idunno.models.fetched.warm import WarmRequest
+
+START_BYTES: Final = 4096
+PIECE_BYTES: Final = 64 * 1024
+
+
+class _Reader:
+    """The callbacks of httptools."""
+
+    def __init__(self) -> None:
+        self.parser = httptools.HttpResponseParser(self)
+        self.response = Response(0)
+        self.is_framed = self.is_complete = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.is_framed |= name.lower() in (b"content-length", b"transfer-encoding")
+        if name.lower() == b"location":
+            self.response = self.response._replace(location=value.decode("latin-1"))
+
+    def on_headers_complete(self) -> None:
+        if (status := self.parser.get_status_code()) >= 200:
+            self.response = self.response._replace(status=status)
+
+    def on_body(self, piece: bytes) -> None:
+        self.response = self.response._replace(start=(self.response.start + piece)[:START_BYTES])
+
+    def on_message_complete(self) -> None:
+        self.is_complete = bool(self.response.status)
+
+
+async def exchange(streams: Streams, request: WarmRequest, *, reads_all: bool = True) -> Response:
+    """Raises OSError."""
+    (source, target), reader = streams, _Reader()
+    target.write(_head(request) + request.body)
+    while piece := await source.read(PIECE_BYTES):
+        try:
+            reader.parser.feed_data(piece)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+            if not reader.is_complete:
+                raise ConnectionError("the response is not plain HTTP") from None
+        if reader.is_complete or (reader.response.status and (request.method == "HEAD" or not reads_all)):
+            return reader.response
+    if reader.is_framed or not reader.response.status:
+        raise ConnectionError("the server has closed the connection")
+    return reader.response
+
+
+def _head(request: WarmRequest) -> bytes:
+    headers = {"host": "localhost", "accept": "*/*", **request.headers, "connection": "close"}
+    if request.body or request.method != "GET":
+        headers["content-length"] = str(len(request.body))
+    lines = [f"{request.method} {request.target} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
+    return "\r\n".join([*lines, "", ""]).encode()

@@ -1,0 +1,90 @@
+"""The step of a deploy or a dry run that gives the version its fetched files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.tasks import in_thread
+from idunno.client.containers.progress import Progress
+from idunno.client.fetching.downloading import Fetch
+from idunno.client.fetching.planning import Earlier
+from idunno.client.fetching.project import Project
+from idunno.client.fetching.reusing import exported_files, new_downloads, reuse_warnings, with_files
+from idunno.models.fetched.archives import FetchedFiles
+from idunno.models.fetched.fitting import Misfit, hash_of
+from idunno.models.fetched.listing import amount
+from idunno.models.kinds import FoundModel
+
+
+@dataclass(frozen=True, slots=True)
+class FetchStep:
+    """Its methods raise as Fetch does."""
+
+    project: Project
+    earlier: Earlier | None
+    export: Path | None
+
+    async def run(self, scratch: Path, timeout_s: float, progress: Progress, warn: Callable[[str], None]) -> FoundModel:
+        project = self.project
+        try:
+            if (kept := await in_thread(self._kept)) is not None:
+                found = await in_thread(with_files, project, kept, scratch)
+                progress.inform(self._note(kept))
+                for text in await in_thread(self._warnings, kept):
+                    warn(f"warning: {text}")
+                return found
+        except Misfit as misfit:
+            if not project.options.fetches:
+                raise misfit.refusal() from None
+            progress.inform(f"its files are fetched again, because {misfit}")
+        if not project.options.fetches:
+            return project.found
+        fetch = await in_thread(Fetch, project, scratch, timeout_s, progress, warn)
+        return await in_thread(with_files, project, await fetch.run(), scratch)
+
+    def planned(self) -> FoundModel:
+        """For a dry run: the version with notes on what `run` would do."""
+        found = self.project.found
+        try:
+            kept = self._kept()
+        except Misfit as misfit:
+            raise misfit.refusal() from None
+        if kept is None:
+            return replace(found, notes=[*found.notes, *self._planned_start()])
+        notes, warnings = [*found.notes, self._note(kept)], [*found.warnings, *self._warnings(kept)]
+        return replace(found, notes=notes, warnings=warnings, fetched=kept)
+
+    def _kept(self) -> FetchedFiles | None:
+        """Those that need no start. Raises Misfit."""
+        project, options = self.project, self.project.options
+        if self.export is not None and options.fetch is None and not options.warm:
+            return exported_files(self.export)
+        if self.export is not None and project.is_container:
+            raise InvalidArgument(
+                f"the image in {self.export} has its fetched files: to change them, deploy the project"
+            )
+        if self.earlier is None:
+            return None
+        index = self.earlier.index
+        self.earlier.check(is_container=project.is_container)
+        if options.fetches and (index.warm != hash_of(options.warm) or new_downloads(project, index)):
+            raise Misfit("its warm requests or the downloads in its code have changed")
+        return FetchedFiles(index, reused=index.archives)
+
+    def _note(self, kept: FetchedFiles) -> str:
+        if self.export is not None or self.earlier is None:
+            return f"fetched before its export: {amount(kept.index)}"
+        how = "--fetch renews them, and --no-fetch drops them"
+        return f"it keeps the fetched files of version {self.earlier.version}: {amount(kept.index)}; {how}"
+
+    def _warnings(self, kept: FetchedFiles) -> list[str]:
+        return [] if self.export else list(reuse_warnings(self.project, kept.index))
+
+    def _planned_start(self) -> Iterator[str]:
+        if self.project.options.fetches:
+            yield "a deploy would start it on this machine, with a network, and store what it downloads"
+            yield from (f"  it would send {request}" for request in self.project.requests())
+            yield from (f"  it would download {one.what}" for one in self.project.downloads if one.code)

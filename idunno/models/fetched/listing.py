@@ -1,0 +1,71 @@
+"""Describes fetched files to their owner."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from idunno.base.text import one_line, some_of
+from idunno.models.fetched import selection
+from idunno.models.fetched.record import PROJECT, Index
+from idunno.models.kinds import size_text
+
+LINES_MAX: Final = 20
+_ONE_DOWNLOAD: Final = re.compile(
+    r"(.*?/)?((models|datasets|spaces)--[^/]+|nltk_data/\w+/[^/]+|site-packages/[^/]+|torch/hub/(?!checkpoints)[^/]+)/"
+)
+
+
+def amount(index: Index) -> str:
+    count = len(index.files)
+    return f"{count:,} {'file' if count == 1 else 'files'} ({size_text(index.size)})" if count else "no files"
+
+
+def shown(path: str, index: Index) -> str:
+    """The path as the project knows it."""
+    if index.is_container:
+        return one_line(f"/{path}")
+    return one_line(path.removeprefix(f"{PROJECT}/") if path.startswith(f"{PROJECT}/") else f"~/{path}")
+
+
+def kept_lines(index: Index) -> list[str]:
+    """One indented line for each download, from the largest."""
+    sizes = defaultdict[str, int](int)
+    for path, size in index.files.items():
+        sizes[_download_of(path)] += size
+    largest = sorted(sizes, key=lambda path: (-sizes[path], path))
+    lines = [f"  {shown(path, index)} ({size_text(sizes[path])})" for path in largest[:LINES_MAX]]
+    if rest := largest[LINES_MAX:]:
+        lines.append(f"  and {len(rest):,} more ({size_text(sum(sizes[path] for path in rest))})")
+    return lines
+
+
+def left_out_lines(left_out: Mapping[str, str], index: Index) -> Iterator[str]:
+    for why in sorted(set(left_out.values()) - {selection.BYTECODE, selection.TEMPORARY}):
+        paths = [path for path in left_out if left_out[path] == why]
+        yield f"not stored ({why}): {_some(paths, index)}"
+
+
+def left_out_warnings(left_out: Mapping[str, str], index: Index) -> Iterator[str]:
+    downloads = [path for path in left_out if selection.is_download(path)]
+    if in_volume := [path for path in downloads if left_out[path] == selection.VOLUME]:
+        yield (
+            f"workers will lack {_some(in_volume, index)}, because nothing in a volume is fetched: "
+            "keep the downloads outside the volume"
+        )
+    if with_secret := [path for path in downloads if left_out[path] == selection.SECRET]:
+        yield (
+            f"workers will lack {_some(with_secret, index)}, because of a secret's value in it: "
+            "if they need it, fetch without that secret"
+        )
+
+
+def _some(paths: list[str], index: Index) -> str:
+    return some_of(sorted({shown(_download_of(path), index) for path in paths}), 4)
+
+
+def _download_of(path: str) -> str:
+    found = _ONE_DOWNLOAD.match(path)
+    return found[0] if found else path
