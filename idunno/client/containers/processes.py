@@ -80,7 +80,8 @@ async def piped_command(words: Sequence[str]) -> AsyncIterator[tuple[asyncio.Str
     process = await asyncio.create_subprocess_exec(
         *words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True
     )
-    assert process.stdout is not None and process.stdin is not None
+    assert process.stdout is not None
+    assert process.stdin is not None
     try:
         yield process.stdout, process.stdin
     finally:

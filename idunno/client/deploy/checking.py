@@ -55,7 +55,7 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
 
 
 async def _check_fetch(client: Base, request: DeployRequest) -> Earlier | None:
-    """The fetched files that the version may keep. What a container lacks is told before its build."""
+    """The fetched files that the version may keep. A container is refused before its build."""
     options = request.project
     resolved = request.path if isinstance(request.path, Resolved) else Resolved("")
     if options.fetches:

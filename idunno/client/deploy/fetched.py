@@ -1,4 +1,4 @@
-"""The step of a deploy that fetches a project's downloads, or keeps those of the serving version."""
+"""The step of a deploy that fetches a project's downloads, or keeps the serving version's."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from idunno.models.runs.spec import RecordedFlags, run_spec
 async def add_fetched(
     client: Base, request: DeployRequest, checked: Checked, source: Source, listener: Listener, copies: AsyncExitStack
 ) -> Source:
-    """New archives last as long as `copies`. Raises InvalidArgument, ModelFailed, Unavailable, OSError."""
+    """New archives last as long as `copies`. Raises as Fetch does."""
     found = source.found
     export = export_at(path_of(request)) if client._may_build else None
     if not (request.project.fetches or checked.earlier or export):

@@ -27,6 +27,8 @@ from idunno.models.images.archive import SavedImage, layer_pieces, opened
 from idunno.models.starts.shell import assignments
 from idunno.runtimes.web.container.ports import PortChoice, port_variable
 
+TASKS_MAX: Final = 32_768
+"""Podman lowers its own limit to the kernel's, which may be this."""
 LIFE_S: Final = 12 * 3600
 """Podman then ends the container of a client that was killed."""
 
@@ -45,7 +47,7 @@ class LocalContainer:
     async def started(
         self, idle_s: float, offline_with: Sequence[Archive] | None = None
     ) -> AsyncIterator[ContainerApp]:
-        """`idle_s`: how long it may do nothing before it serves. `offline_with`: it gets these files
+        """`idle_s`: how long it may be idle before it serves. `offline_with`: it gets these files
         in place of a network. Raises ModelFailed, InvalidArgument, Unavailable, OSError."""
         engine, settings = self._engine, self._settings
         variables = self._variables(is_offline=offline_with is not None)
@@ -104,7 +106,7 @@ class LocalContainer:
         options = [f"--name={self._name}", "--pull=never", "--no-healthcheck", "--log-driver=none", *network]
         options += ["--security-opt=no-new-privileges", "--ulimit=core=0:0", "--stop-timeout=0", f"--env-file={file}"]
         if self._engine.name == PODMAN:
-            options += ["--image-volume=ignore", "--systemd=false", f"--timeout={LIFE_S}"]
+            options += ["--image-volume=ignore", "--systemd=false", f"--timeout={LIFE_S}", *_own_limits()]
         if command:
             options.append(f"--entrypoint={command[0]}")
         with_lines = {name: value for name, value in variables.items() if not value.isprintable()}
@@ -152,6 +154,17 @@ class LocalContainer:
         outcome = await run_command(words, deadline, variables=variables, source=source)
         self._engine.check(outcome, "could not create the container", "check that it can run containers")
         return outcome.lines
+
+
+def _own_limits() -> list[str]:
+    """As root, Podman would ask for higher ones, and fail on a machine that allows none."""
+    if sys.platform != "linux":
+        return []
+    import resource
+
+    files, tasks = resource.getrlimit(resource.RLIMIT_NOFILE)[1], resource.getrlimit(resource.RLIMIT_NPROC)[1]
+    tasks = TASKS_MAX if tasks == resource.RLIM_INFINITY else min(tasks, TASKS_MAX)
+    return [f"--ulimit=nofile={files}", f"--ulimit=nproc={tasks}"]
 
 
 def _check_free(ports: Sequence[int]) -> None:

@@ -80,7 +80,7 @@ class ContainerApp:
         try:
             async with self.connect() as streams:
                 return await exchange(streams, request)
-        except OSError as error:
+        except ConnectionError as error:
             raise ModelFailed(
                 f"{request} got no whole response ({error}): correct the request or the project"
             ) from None

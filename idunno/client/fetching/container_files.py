@@ -29,7 +29,7 @@ _NOT_OF_THE_APP: Final = re.compile(
 
 
 class AddedFiles:
-    """Collects them from the engine's tar streams. No path of the container is used on this machine."""
+    """Collects them from the engine's tar streams. Their copies have numbers as names."""
 
     def __init__(self, image: LayerPaths, folder: Path) -> None:
         self._image, self._folder = image, folder

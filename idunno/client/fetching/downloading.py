@@ -113,7 +113,7 @@ class Fetch:
         await warming.repeat(self._repeatable)
 
     async def _try_offline(self, container: LocalContainer, fetched: FetchedFiles, idle_s: float) -> None:
-        """A worker shows a failed start, but sends no warm request, which could change real data."""
+        """A worker shows a failed start, but sends no warm request, which could change data."""
         self._inform("starting it again, with those files and no network")
         self._output.clear()
         try:

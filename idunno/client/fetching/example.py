@@ -10,8 +10,8 @@ import msgspec
 
 from idunno.formats.detection import kind_of_name
 from idunno.inputs.common.rows import Budget
-from idunno.inputs.feeds import feeds
 from idunno.inputs.formats import open_source
+from idunno.inputs.tensors.feeds import feeds
 from idunno.models.hosted.web import WEB
 from idunno.models.signature import JSON, Signature, TensorSpec, rules_of
 

@@ -34,7 +34,7 @@ def text_of(path: str) -> str:
 
 
 def become_app() -> str:
-    """Take the user of the app's process, which an entry point may have changed. Returns its folder."""
+    """Take the app's user, which an entry point may have changed. Returns the app's process."""
     pythons = [one for one in processes() if "python" in text_of(f"{one}/cmdline").split("\0")[0]]
     app = (pythons or processes())[-1]
     with suppress(OSError):

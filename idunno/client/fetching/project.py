@@ -10,7 +10,6 @@ from functools import cached_property
 from idunno.base.errors import InvalidArgument
 from idunno.client.fetching.planning import checked_requests
 from idunno.models.builds.build import Build
-from idunno.models.builds.launches import ContainerStart
 from idunno.models.builds.started_code import started_code
 from idunno.models.fetched.fitting import hash_of, places_of
 from idunno.models.fetched.layers import LayerPaths, merged, normal_path, read_paths
@@ -56,8 +55,8 @@ class Project:
     @property
     def framework(self) -> str:
         """Gradio, Streamlit or ""."""
-        image = self.found.image
-        return ContainerStart(image.config, self.build, self.options).session_framework() if image else ""
+        container = self.spec.launch.container
+        return container.framework if container else ""
 
     def download_hashes(self) -> dict[str, Download]:
         return {hash_of([one.what, one.code]): one for one in self.downloads}

@@ -68,7 +68,7 @@ class FromInside:
 
 @dataclass(frozen=True, slots=True)
 class FromOutside:
-    """For an image without Python. Its ports are on this machine, and were free before its start."""
+    """For an image without Python. Its ports are on this machine, and were free before it ran."""
 
     engine: str
     container: str

@@ -44,7 +44,7 @@ def with_files(project: Project, fetched: FetchedFiles, scratch: Path) -> FoundM
 
 
 def _check_kinds(project: Project, index: Index) -> None:
-    """A worker prefers the project's file to a fetched one, but cannot merge a file with a folder."""
+    """A worker prefers the project's own file, but cannot merge a file with a folder."""
     own = _own_files(project)
     for paths, others in ((own, set(index.files)), (set(index.files), own)):
         if both := {folder for path in paths for folder in folders_above(path)} & others:

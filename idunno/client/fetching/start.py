@@ -41,14 +41,14 @@ class Response(NamedTuple):
 
 
 class Started(Protocol):
-    """A project that has loaded and has run its `example`. The caller sets the deadlines, and masks
-    the secrets in errors. Each method may raise ModelFailed."""
+    """A project that has loaded, in the sandbox with its `example`. The caller sets the deadlines,
+    and masks the secrets in errors. Each method may raise ModelFailed."""
 
     async def send(self, request: WarmRequest) -> Response:
         """Only a model that is no web app gets requests without a target."""
 
     async def run_python(self, code: str) -> str:
-        """Run it with the project's packages, folders and variables. Returns why it failed, or ""."""
+        """Run it with the project's packages and variables. Returns why it failed, or ""."""
 
     async def activity(self) -> int:
         """A number that changes while the project downloads."""

@@ -55,7 +55,7 @@ class Warming:
             self.inform(f"  {request}: {response.status}")
 
     async def run_script(self) -> bool:
-        """Streamlit runs nothing until its page is opened. Returns whether it has run to its end."""
+        """Streamlit runs nothing until its page is opened. Returns whether it has succeeded."""
         self.inform("  running the Streamlit script")
         for _ in range(SCRIPT_RUNS_MAX):
             response = await self._response(_RUN_SCRIPT)

@@ -32,7 +32,7 @@ _BY_NAME: Final = {
     "logs": re.compile(r"\.log(\.\d+)?$|^var/log/|(^|/)(logs/|nohup\.out$)"),
     TEMPORARY: re.compile(
         r"\.(lock|pid)$|(^|/)(\.locks|xet|\.cache/(pip|uv)|\.gunicorn)(/|$)"
-        r"|^(tmp/)?(tmp\w{8}(\.\w+)?|gradio|pymp-\w+|hsperfdata_\w+|torchinductor_\w+)(/|$)"
+        r"|^(tmp/)?((?<=/)tmp\w{8}(\.\w+)?|gradio|pymp-\w+|hsperfdata_\w+|torchinductor_\w+)(/|$)"
     ),
 }
 _OF_A_REPOSITORY: Final = re.compile(r"(^|/)(models|datasets|spaces)--[^/]+/(blobs|snapshots|refs|\.no_exist)/")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import threading
 import time
@@ -12,7 +13,9 @@ from typing import Final
 import uvloop
 
 from idunno.base.open_files import raise_limit
+from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.hosted.containers import Container
+from idunno.models.hosted.downloads import OFFLINE_VARIABLE
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import LOAD_S
@@ -54,6 +57,8 @@ def _start(setup: Setup, settings: Container, container: AppContainer, loop: asy
     timeout_s = own_timeout_s or LOAD_S
     deadline_s = time.monotonic() + max(timeout_s - REPORT_S, timeout_s / 2)
     defaults = {"PORT": str(port_variable(settings)), "PYTHONUNBUFFERED": "1"}
+    if settings.has_hub_cache and PORTS_VARIABLE not in os.environ:  # or each load waits for the hub's retries
+        defaults[OFFLINE_VARIABLE] = "1"
     choice = _port_choice(setup, settings)
     container.start({**defaults, **setup.variables}, settings.command, choice.expected)
     startup = Startup(container, choice, setup.health or "/")
