@@ -19,7 +19,7 @@ from idunno.models.fetched.warm import JSON, PAGE, WarmRequest
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.needs.code import Code
-from idunno.models.needs.downloads import Download, downloads_in, downloads_of
+from idunno.models.needs.downloads import Download, downloads_of
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.spec import RunSpec
 from idunno.models.starts.shell import assignments
@@ -41,8 +41,9 @@ class Project:
     @cached_property
     def downloads(self) -> list[Download]:
         if self.build is not None:
-            return downloads_in(self.build.project.folder, started_code(self.build).modules)
-        return [] if self.is_container else downloads_of(Code.of_version(self.found))
+            modules = started_code(self.build).modules
+            return downloads_of(Code.in_folder(self.build.project.folder, modules, self.spec.variables))
+        return [] if self.is_container else downloads_of(Code.of_version(self.found, self.spec.variables))
 
     @cached_property
     def layers(self) -> list[LayerPaths]:

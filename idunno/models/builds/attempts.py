@@ -8,6 +8,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from idunno.models.dockerfiles.libraries import MODULES
+from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
+from idunno.models.kinds.files import REQUIREMENTS
+from idunno.models.needs.packages import implied_packages, spacy_models
+from idunno.models.requirements.lines import lines_of, name_of
 from idunno.base.text import some_of
 from idunno.models.builds.build import Build
 from idunno.models.builds.plans import plan_container
@@ -18,10 +23,10 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.models.needs.code import Code
-from idunno.models.needs.downloads import Download, downloads_in, downloads_of
+from idunno.models.needs.downloads import Download, downloads_of
 from idunno.models.needs.kept_files import kept_paths
 from idunno.models.needs.programs import programs_of
-from idunno.models.needs.services import HTTPS, api_keys, services_of
+from idunno.models.needs.services import HTTPS, HUB_CLIENTS, api_keys, services_of
 from idunno.models.projects.commands import file_of
 from idunno.models.projects.find import find_project
 from idunno.models.runs.options import ProjectOptions
@@ -38,12 +43,6 @@ class Attempt:
     needs: Sequence[str] = ()  # the warnings that follow from its code
     messages: Sequence[str] = ()  # its other warnings, and its error
 
-    @property
-    def may_fetch(self) -> bool:
-        """Whether it has no fetched files, and its deployer has not decided on them."""
-        has_files = self.found is not None and self.found.fetched is not None
-        return self.options.fetch is None and not (self.options.warm or has_files)
-
 
 def plan_attempt(options: ProjectOptions, found: FoundModel | None = None) -> Attempt:
     """`found`: its files, if they are known. Raises InvalidArgument, OSError."""
@@ -57,21 +56,58 @@ def plan_attempt(options: ProjectOptions, found: FoundModel | None = None) -> At
 
 
 def _needs(attempt: Attempt, found: FoundModel) -> Iterator[str]:
+    options = attempt.options
     if attempt.build is not None:
         modules, directory = started_code(attempt.build)
-        code = Code.in_folder(attempt.build.project.folder, modules)
+        code = Code.in_folder(attempt.build.project.folder, modules, options.variables)
     elif found.runtime in (WEB, "python"):
-        code, directory = Code.of_version(found), found.run_files.launch.directory
-        for program in programs_of(code):
-            yield f"{program.file}: it may run {program.name}, but the sandbox starts no programs"
+        code, directory = Code.of_version(found, options.variables), found.run_files.launch.directory
+        yield from _of_sandbox(found, code)
     else:
         return
-    if attempt.may_fetch:
-        yield from _of_downloads(attempt, downloads_of(code))
-    yield from _of_services(attempt.options, found, code)
-    for path, file in kept_paths(code, directory):
-        if not is_kept(path, attempt.options.config.volumes):
-            yield f"{file}: what it writes to {path} ends with its process: set `--volume {shlex.quote(normal_path(path))}`"
+    has_fetched = options.fetches or found.fetched is not None
+    downloads = [] if has_fetched or options.fetch is False else list(_of_downloads(attempt, downloads_of(code)))
+    yield from downloads
+    if (has_fetched or downloads) and OFFLINE_VARIABLE not in options.variables:
+        for call in code.calls(HUB_CLIENTS)[:1]:
+            yield f"{call.file}: with fetched files, {call.name} is refused: {ONLINE}"
+    yield from _of_services(options, found, code)
+    yield from _of_files(options, code, directory)
+
+
+def _of_sandbox(found: FoundModel, code: Code) -> Iterator[str]:
+    for program in programs_of(code):
+        yield f"{program.file}: it may run {program.name}, but the sandbox starts no programs"
+    file = next((one for one in found.files if one.name == REQUIREMENTS), None)
+    if file is None:  # it uses the worker's packages
+        return
+    listed = list(lines_of(file.path.read_bytes() if file.path else file.content))
+    lacking = [*implied_packages(code, listed), *spacy_models(code, listed)]
+    if any(note.startswith("no package is guessed") for note in found.notes):
+        lacking += _unlisted_imports(code, set(map(name_of, listed)))
+    if lacking:
+        yield f"it may need {some_of(sorted(set(lacking)), 10)}, which its list of packages lacks"
+
+
+def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
+    """An image gets the packages of more imports than the sandbox does."""
+    if "transformers" in listed:
+        listed = listed | {"huggingface-hub", "safetensors", "tokenizers"}
+    own = {part for name in code.trees for part in name.removesuffix(".py").split("/")}
+    return [name for module, name in MODULES.items() if name not in listed and module not in own and code.importers(module)]
+
+
+def _of_files(options: ProjectOptions, code: Code, directory: str) -> Iterator[str]:
+    for path, file, obstacle in kept_paths(code, directory):
+        if is_kept(path, options.config.volumes):
+            continue
+        lost = f"{file}: what it writes to {path} ends with its process"
+        if obstacle:
+            yield f"{lost}, and {obstacle}: move it into a new folder, and make that a volume"
+        elif path.startswith("/") and not options.container:
+            yield f"{lost}: only a container can keep a path outside the project"
+        else:
+            yield f"{lost}: set `--volume {shlex.quote(normal_path(path))}`"
 
 
 def is_kept(path: str, volumes: Sequence[str]) -> bool:
@@ -113,5 +149,6 @@ def _named_by_build(build: Build) -> set[str]:
     folder, recipe = build.project.folder, build.recipe
     words = [word for step in recipe.build_steps for word in step]
     for script in [file_of(folder, recipe, word) for word in words if word.endswith(".py")]:
-        words += [one.what for one in downloads_in(folder, folder.imported(script)[0])] if script else []
+        if script:
+            words += [one.what for one in downloads_of(Code.in_folder(folder, folder.imported(script)[0], recipe.env))]
     return set(re.findall(r"[\w.-]+", " ".join(words)))

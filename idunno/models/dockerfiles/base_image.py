@@ -25,7 +25,6 @@ from idunno.models.starts.shell import lines_of
 
 _MINORS: Final = range(5, 30)
 _DEBIAN_NAME: Final = re.compile(r"[a-z0-9][a-z0-9+.*-]+(:\w+)?([=/][\w.+:~*-]+)?", re.ASCII)
-_TYPE_PARAMETERS: Final = re.compile(r"(?m)^[ \t]*(type \w+(\[.*\])? *=|(async def|def|class) \w+\[)")
 _RUNS_PROGRAMS: Final = re.compile(r"subprocess|\bos\.(system|popen)\(|\bwhich\(")
 
 
@@ -56,10 +55,7 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
 
 def has_newer_syntax(folder: Folder, module: str) -> bool:
     """Whether a module seems to fail to parse only because it is written for Python 3.12."""
-    if sys.version_info[1] >= 12 or folder.tree(module).body or module not in folder.invalid:
-        return False
-    is_nested = re.match(r"f-string(: unmatched '[(\[]| expression part)", folder.invalid[module])
-    return bool(is_nested or _TYPE_PARAMETERS.search(folder.text(module)))
+    return sys.version_info[1] < 12 and not folder.tree(module).body and bool(folder.any_tree(module).body)
 
 
 def _limits_of_pins(lines: Sequence[str]) -> Iterator[tuple[str, str]]:
@@ -129,7 +125,7 @@ def _implied(project: Project, serving: Serving, listing: Listing) -> Iterator[t
         yield from ((name, packages) for name in users.split() if name in listing.names)
     if listing.needs_git:
         yield "Git requirements", "git"
-    code = Code.in_folder(project.folder, serving.modules)
+    code = Code.in_folder(project.folder, serving.modules, project.options.variables)
     yield from (
         ("pytesseract", f"tesseract-ocr-{name.replace('_', '-')}") for name in sorted(tesseract_languages(code))
     )

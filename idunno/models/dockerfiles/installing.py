@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
+from idunno.models.needs.packages import WITH_TORCH
 from idunno.base.errors import InvalidArgument
 from idunno.models.dockerfiles import libraries, syntax, tools
 from idunno.models.dockerfiles.index_access import INDEX, IndexAccess, credentials_in
@@ -79,6 +80,9 @@ def installation(
         commands.append(f"rm -rf {' '.join(leftovers)}")
     if commands:
         done.before.append(run_with_index([*setup, *commands], [*access.secrets, *done.lists]))
+    if listing.spacy_models:
+        downloads = [f"python -m spacy download {name}" for name in listing.spacy_models]
+        done.before.append(run_with_index(downloads, list(access.secrets)))
     if listing.pip.own:
         done.after.append(run_with_index(_own_packages(project, listing), list(access.secrets)))
     return done
@@ -153,7 +157,7 @@ def _as_secret(lines: Sequence[str], done: Installation) -> str:
 
 def _torch_index(project: Project, listing: Listing) -> list[str]:
     """pip prefers 2.5.0+cpu to 2.5.0. It would retry an unreachable index for every package."""
-    has_torch = listing.names & libraries.WITH_TORCH or any("[torch" in line for line in listing.packages)
+    has_torch = listing.names & WITH_TORCH or any("[torch" in line for line in listing.packages)
     if not has_torch or listing.tool or any("download.pytorch.org" in line for line in listing.pip.lines):
         return []
     project.notes.append(f"PyTorch's CPU build is taken if {TORCH_INDEX} answers; the usual one has several GB more")

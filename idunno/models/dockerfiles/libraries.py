@@ -56,12 +56,17 @@ _FRAMEWORKS: Final = """aiohttp bentoml bottle cherrypy dash django falcon gradi
 pdf2image pydub pytesseract quart sanic sentence_transformers soundfile streamlit tornado ultralytics accelerate
 chromadb diffusers easyocr faster_whisper huggingface_hub langchain langchain_chroma langchain_community langchain_core
 langchain_huggingface langchain_text_splitters pdfplumber pymupdf pypdf PyPDF2 qdrant_client safetensors sentencepiece
-timm tokenizers torchaudio"""
+timm tokenizers torchaudio anthropic deep_translator detoxify docx2txt einops fastembed gdown gensim groq gtts keybert
+lancedb langchain_anthropic langchain_classic langchain_google_genai langchain_groq langchain_ollama langchain_openai
+langdetect langgraph moviepy ollama openai peft rank_bm25 textblob tiktoken wordcloud"""
 _OTHER_NAMES: Final = {
     "rest_framework": "djangorestframework",
     "docx": "python-docx",
     "faiss": "faiss-cpu",
     "fitz": "pymupdf",
+    "open_clip": "open-clip-torch",
+    "pptx": "python-pptx",
+    "speech_recognition": "speechrecognition",
     "whisper": "openai-whisper",
 }
 MODULES: Final = IMPORTS | {name: name_of(name) for name in _FRAMEWORKS.split()} | _OTHER_NAMES
@@ -81,10 +86,6 @@ BESIDE: Final = {
     r"gunicorn==(19|20)\.": ("setuptools<81",),
 }
 """What old releases need, but do not declare."""
-
-_WITH_TORCH: Final = """torch torchvision torchaudio sentence-transformers ultralytics openai-whisper whisper whisperx
-easyocr timm accelerate lightning pytorch-lightning fastai peft docling speechbrain flair stanza open-clip-torch"""
-WITH_TORCH: Final = frozenset(_WITH_TORCH.split())
 
 _PORTABLE: Final = """flask flask-cors jinja2 werkzeug itsdangerous markupsafe click fastapi starlette pydantic uvicorn
 gunicorn waitress django djangorestframework requests httpx joblib python-multipart python-dotenv six"""

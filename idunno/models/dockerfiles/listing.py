@@ -10,6 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
+from idunno.models.needs.packages import implied_packages, spacy_models
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models.dockerfiles import libraries, tools
@@ -56,6 +57,7 @@ class Listing:
     """The releases that saved the model files, where the list leaves the choice open."""
     preferred: list[str] = field(default_factory=list)
     """What older code needs, and gets if that resolves."""
+    spacy_models: list[str] = field(default_factory=list)
     pythons: dict[str, str] = field(default_factory=dict)
     texts: dict[str, str] = field(default_factory=dict)
     """The content of each list, by its name."""
@@ -97,6 +99,7 @@ def list_packages(project: Project, serving: Serving) -> Listing:
     has_includes = not listing.tool and len(listing.pip.files) > 1
     project.notes.append(f"packages come from {found.chosen}" if has_includes else found.note)
     _add_lacking(project, serving, listing, found, unselected)
+    _add_implied(project, serving, listing)
     _add_own_package(project, serving, listing)
     if not listing.is_closed:
         with reading(found.chosen or folder.root):
@@ -253,8 +256,6 @@ def _add_lacking(
     needed = {known[name] for name in found.imported if name in known} | set(_servers(serving))
     if "keras" in needed - listed and not (needed | listed) & {"tensorflow", "torch", "jax"}:
         needed.add("tensorflow")  # Keras declares no backend
-    if _lacks_torch(project, serving, needed | listed):
-        needed.add("torch")
     if lacking := sorted(unselected.get(name, name) for name in needed if library_of(name) not in listed):
         listing.added += lacking
         project.notes.append(f"added, because the project uses them and does not list them: {', '.join(lacking)}")
@@ -263,13 +264,20 @@ def _add_lacking(
         project.warnings.append(f"no package is guessed for {some_of(unknown)}: list the packages in requirements.txt")
 
 
-def _lacks_torch(project: Project, serving: Serving, packages: set[str]) -> bool:
-    """Transformers declares no backend either, and its tokenizers need none."""
-    if "transformers" not in packages or packages & {*libraries.WITH_TORCH, "tensorflow", "flax", "optimum"}:
-        return False
-    return bool(
-        Code.in_folder(project.folder, serving.modules).calls(r"transformers\.(pipeline|(?!TF)\w*(Model|For).*)")
-    )
+def _add_implied(project: Project, serving: Serving, listing: Listing) -> None:
+    """What its libraries need for its calls, and do not declare."""
+    if not serving.modules:
+        return
+    code = Code.in_folder(project.folder, serving.modules, project.options.variables)
+    lacking = implied_packages(code, listing.requirements)
+    has_websockets = re.search(r"websockets|wsproto|\[(standard|all)", " ".join(listing.requirements))
+    if "uvicorn" in listing.names and code.calls(r".*\.(\w*websocket(_route)?|WebSocketRoute)") and not has_websockets:
+        lacking.append("websockets")
+    listing.added += lacking
+    declared = [*listing.texts.values(), *listing.added, *map(" ".join, serving.recipe.build_steps)]
+    listing.spacy_models = spacy_models(code, declared)
+    if names := [*lacking, *listing.spacy_models]:
+        project.notes.append(f"added, because its libraries need them for its calls: {', '.join(names)}")
 
 
 def _servers(serving: Serving) -> Iterator[str]:

@@ -114,6 +114,10 @@ class CodePaths:
         is_direct = isinstance(call.func, ast.Name) or _name(_receiver(call)) in self._owners
         return is_direct and _name(call.func) in self._functions and _name(call.func) != "load"
 
+    def _is_entry_point(self, function: str) -> bool:
+        """Whether idunno calls it, with the model's folder."""
+        return function == "load"
+
     def _define(self, node: ast.AST) -> None:
         """Outer functions come first, so the innermost one that has a variable keeps it."""
         if isinstance(node, ast.ClassDef):
@@ -174,7 +178,7 @@ class CodePaths:
             *zip(reversed(names), reversed(arguments.defaults), strict=False),
             *zip((one.arg for one in arguments.kwonlyargs), arguments.kw_defaults, strict=True),
         ]
-        if function.name == "load" and names and function.col_offset == 0:
+        if self._is_entry_point(function.name) and names and function.col_offset == 0:
             defaults.append((names[0], ast.Constant(".")))
         for name, value in defaults:
             self._assigned[function, name] += filter(None, [value])
@@ -184,7 +188,7 @@ class CodePaths:
         if called == "dict" or called.istitle() or called.endswith(("Config", "Namespace")):
             for name, value in keywords:
                 self._assign(ast.Name(name), value)
-        for function in self._functions.get(called, ()) if called != "load" else ():
+        for function in () if self._is_entry_point(called) else self._functions.get(called, ()):
             names = _parameters(function)
             names += [function.args.vararg.arg] if function.args.vararg else []
             for name, value in (*zip(names, call.args, strict=False), *keywords):

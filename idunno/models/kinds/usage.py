@@ -16,6 +16,7 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from idunno.models.kinds.newer_syntax import parse_any
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.code_paths import CodePaths, imports
@@ -80,7 +81,7 @@ def modules_of(files: Mapping[str, Path], first: Iterable[str]) -> dict[str, ast
     found, wanted = {}, [name for name in first if name.endswith(".py")]
     for name in wanted:  # grows during the loop
         with suppress(SyntaxError, ValueError, RecursionError, OSError):  # rule 2
-            tree = found[name] = ast.parse(files[name].read_bytes(), name)
+            tree = found[name] = parse_any(files[name].read_bytes())
             # Any folder may be on `sys.path`, or be the package of a relative import.
             endings = tuple(f"/{file}" for module in imports(tree) for file in module_files(module))
             wanted += [one for one in files if f"/{one}".endswith(endings) and one not in wanted]

@@ -5,18 +5,25 @@ from __future__ import annotations
 import ast
 import posixpath
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.code_paths import UNKNOWN, CodePaths
+from idunno.models.kinds.code_paths import UNKNOWN
+from idunno.models.kinds.newer_syntax import parse_any
+from idunno.models.needs import config_files
+from idunno.models.needs.values import AppValues, argument_of
 from idunno.models.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
 from idunno.models.starts.python_code import is_main_test
 
 BY_FILE: Final = "<project>"
 """Stands for the project's folder in a path that begins with `__file__`."""
+_AT_START: Final = re.compile(r"startup|before_first_request|cli\.command")
+"""The decorators of functions that no request runs."""
 
 
 class Origin(NamedTuple):
@@ -34,28 +41,27 @@ class Call(NamedTuple):
     name: str  # with its package, if it is imported
 
     def argument(self, position: int | None, *keywords: str) -> ast.expr | None:
-        if position is not None and position < len(self.node.args):
-            return self.node.args[position]
-        return next((one.value for one in self.node.keywords if one.arg in keywords), None)
+        return argument_of(self.node, position, *keywords)
 
 
 class Code:
-    """The modules that an app runs. `files`: the names of all the project's files. `scripts`: the
-    modules that run as `__main__`."""
+    """The modules that an app runs. `files`: all the project's. `scripts`: the modules that run as
+    `__main__`. `variables`: those that its deployer has set."""
 
-    def __init__(self, trees: Mapping[str, ast.Module], files: Collection[str], scripts: Collection[str]) -> None:
+    def __init__(self, trees: Mapping[str, ast.Module], files: Mapping[str, Path], scripts: Collection[str], variables: Mapping[str, str]) -> None:
         self.trees = {name: _as_run(tree, is_main=name in scripts) for name, tree in trees.items()}
-        self.files = files
+        self.files, self._variables = files, variables
         self.origins = {name: dict(_origins(tree)) for name, tree in self.trees.items()}
 
     @classmethod
-    def in_folder(cls, folder: Folder, modules: Sequence[str] = ()) -> Code:
+    def in_folder(cls, folder: Folder, modules: Sequence[str], variables: Mapping[str, str]) -> Code:
         """`modules` begins with the app's. Without them, all but the tests count."""
         every = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
-        return cls({name: folder.tree(name) for name in modules or every}, folder.files, modules[:1] or every)
+        trees = {name: folder.any_tree(name) for name in modules or every}
+        return cls(trees, folder.files, modules[:1] or every, variables)
 
     @classmethod
-    def of_version(cls, found: FoundModel) -> Code:
+    def of_version(cls, found: FoundModel, variables: Mapping[str, str]) -> Code:
         """For the sandbox. Raises OSError."""
         trees, left = {}, PARSED_BYTES_MAX
         for file in found.files:
@@ -65,7 +71,8 @@ class Code:
                 with suppress(SyntaxError, ValueError, RecursionError):  # its load reports that
                     trees[file.name] = ast.parse(file.path.read_bytes())
         start = found.run_files.launch.start
-        return cls(trees, {file.name for file in found.files}, [start.script] if start else [])
+        files = {file.name: file.path for file in found.files if file.path}
+        return cls(trees, files, [start.script] if start else [], variables)
 
     def calls(self, pattern: str) -> list[Call]:
         """Those whose whole name matches."""
@@ -73,9 +80,8 @@ class Code:
         return [call for call in self._calls if matches(call.name)]
 
     def later_calls(self, pattern: str) -> list[Call]:
-        """Those that a request may make. Streamlit runs its whole script for each."""
-        scripts = self.importers("streamlit")
-        return [call for call in self.calls(pattern) if call.file in scripts or call.node in self._in_functions]
+        """Those that a request may make."""
+        return [call for call in self.calls(pattern) if call.node not in self._at_start]
 
     def importers(self, package: str) -> list[str]:
         """The modules that import a package, or a part of it."""
@@ -103,14 +109,35 @@ class Code:
         return {*self.files, *folders, *(above for one in folders for above in parents(one))}
 
     @cached_property
-    def _in_functions(self) -> set[ast.AST]:
-        every = (node for tree in self.trees.values() for node in ast.walk(tree))
-        functions = (node for node in every if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
-        return {node for function in functions for node in ast.walk(function) if isinstance(node, ast.Call)}
+    def _at_start(self) -> set[ast.AST]:
+        """The nodes that run only once: outside of functions, or in those that only such nodes call.
+        Streamlit runs its whole script for each request."""
+        functions = [node for node in self.nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+        scripts = [self.trees[name] for name in self.importers("streamlit")]
+        lambdas = [node for node in self.nodes if isinstance(node, ast.Lambda)]
+        early = set(self.nodes).difference(*map(ast.walk, [*functions, *lambdas, *scripts]))
+        called = {call.node.func for call in self._calls}
+        uses = defaultdict[str, set[ast.AST]](set)
+        for node in self.nodes:
+            if isinstance(node, ast.Name | ast.Attribute):
+                uses[dotted(node).rpartition(".")[2]].add(node)
+        for function in [*reversed(functions), *functions]:  # a caller may come before or after it
+            its = uses[function.name]
+            if _is_start_hook(function) or (its and its <= called and its <= early and not function.decorator_list):
+                early.update(_run_by(function))
+        return early
 
     @cached_property
-    def _paths(self) -> CodePaths:
-        return CodePaths({f"{BY_FILE}/{name}": tree for name, tree in self.trees.items()})
+    def nodes(self) -> list[ast.AST]:
+        return [node for tree in self.trees.values() for node in ast.walk(tree)]
+
+    @cached_property
+    def _paths(self) -> AppValues:
+        texts = (node.value for node in self.nodes if isinstance(node, ast.Constant) and isinstance(node.value, str))
+        named = {posixpath.basename(text) for text in texts if text.endswith(config_files.SUFFIXES)}
+        paths = [path for path in self.files.values() if path.name in named][: config_files.FILES_MAX]
+        entries = [entry for path in paths for entry in config_files.entries_in(path)]
+        return AppValues({f"{BY_FILE}/{name}": tree for name, tree in self.trees.items()}, self._variables, entries)
 
     @cached_property
     def _calls(self) -> list[Call]:
@@ -129,6 +156,20 @@ def dotted(node: ast.expr) -> str:
     if isinstance(node, ast.Attribute):
         return f"{dotted(node.value)}.{node.attr}"
     return node.id if isinstance(node, ast.Name) else ""
+
+
+def _is_start_hook(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
+    decorators = " ".join(map(ast.unparse, function.decorator_list))
+    is_cached = "cache" in decorators and not function.args.args
+    return is_cached or function.name == "lifespan" or bool(_AT_START.search(decorators))
+
+
+def _run_by(node: ast.AST) -> Iterator[ast.AST]:
+    """Its nodes, without the functions that it defines, as an app's factory does."""
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
+            yield child
+            yield from _run_by(child)
 
 
 def _as_run(tree: ast.Module, *, is_main: bool) -> ast.Module:

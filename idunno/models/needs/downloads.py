@@ -19,10 +19,12 @@ VARIANTS_MAX: Final = 8
 _BY_NAME: Final = (
     r"(?!torch\.nn\.).*\.(from_pretrained|from_hparams)|sentence_transformers\..*(Transformer|Encoder)"
     r"|huggingface_hub\.\w+_download|whisperx?\.load_model|faster_whisper\.WhisperModel|clip\.load|ultralytics\.[A-Z]\w+"
-    r"|torch\.hub\.load|tensorflow_hub\.(load|KerasLayer)|gensim\.downloader\.load|(nltk|stanza)\.download"
+    r"|torch\.hub\.load|tensorflow_hub\.(load|KerasLayer)|gensim\.downloader\.load|(nltk|stanza|spacy\.cli)\.download"
     r"|tiktoken\.(get_encoding|encoding_for_model)|datasets\.load_dataset|flair\..*\.load|.*\.from_model_id"
     r"|(langchain|llama_index|chromadb|haystack)\w*\..*\.(HuggingFace(Bge|Instruct)?|SentenceTransformers?|FastEmbed)"
     r"(Embeddings?|CrossEncoder|\w+Embedder)|.*\.SentenceTransformerEmbeddingFunction|fastembed\.\w+|keybert\.KeyBERT"
+    r"|FlagEmbedding\.\w+|flashrank\.Ranker|gpt4all\.GPT4All"
+    r"|langchain.*\.CTransformers|llama_index\..*\.(HuggingFaceLLM|SentenceTransformerRerank)|kagglehub\.\w+_download"
 )
 """These take the name of a model, or a path. Without either, they download their default."""
 _NAME_KEYWORDS: Final = (
@@ -34,6 +36,8 @@ _IF_PRETRAINED: Final = r"torchvision\.models\..*|timm\.create_model|doctr\.mode
 _UNLESS_UNTRAINED: Final = r"(tensorflow\.)?keras\.applications\.(\w+\.)?[A-Z]\w+"
 _ALWAYS: Final = (
     r"easyocr\.Reader|paddleocr\.PaddleOCR|rembg\.new_session|detoxify\.Detoxify|TTS\.api\.TTS|stanza\.Pipeline"
+    r"|keras_ocr\.pipeline\.Pipeline|insightface\.app\.FaceAnalysis|kokoro\.KPipeline|pysentimiento\.create_analyzer"
+    r"|torchaudio\.pipelines\.\w+\.get_model"
 )
 _AT_FIRST_USE: Final = r"rembg\.remove|deepface\.DeepFace\.\w+|docling\..*\.DocumentConverter|.*\.decode_predictions"
 """Only a request makes these download."""
@@ -41,9 +45,17 @@ _TO_A_FILE: Final = (
     r"urllib\.request\.urlretrieve|(gdown|wget)\.download|.*keras\.utils\.get_file"
     r"|torch\.hub\.(load_state_dict_from_url|download_url_to_file)"
 )
+_OF_NLTK: Final = {
+    r"nltk\..*(word|sent)_tokenize": ("punkt", "punkt_tab"),
+    r"nltk\.corpus\.stopwords\.words": ("stopwords",),
+    r"nltk\..*WordNetLemmatizer": ("wordnet", "omw-1.4"),
+    r"nltk\..*SentimentIntensityAnalyzer": ("vader_lexicon",),
+}
+"""The data behind a call, for old and new releases."""
 _REQUEST: Final = r"(requests|httpx)\.get|urllib\.request\.urlopen"
 _WEIGHTS: Final = re.compile(r"\.(pth?|bin|onnx|safetensors|gguf|h5|keras|ckpt|pkl|joblib|tflite|npy|zip|gz)(\?|$)")
-_DECIDES_FILES: Final = re.compile(r"revision|subfolder|filename|weights|.*_(dir|folder|root|directory|patterns)")
+_OF_A_NETWORK: Final = re.compile(r"(\.(pth?|onnx|safetensors|gguf|h5|ckpt|pb)|model[\w-]*\.bin)$")
+_DECIDES_FILES: Final = re.compile(r"revision|subfolder|filename|weights|lang|task|model_file|.*_(dir|folder|root|directory|patterns)")
 _OF_THE_MACHINE: Final = re.compile(r"device.*|.*token|.*_key|model_kwargs|load_in_\dbit|compute_type")
 
 
@@ -57,19 +69,14 @@ class Download(NamedTuple):
     """A Python program that repeats it, in the app's working directory; "" if none is known."""
 
 
-def downloads_in(folder: Folder, modules: Sequence[str] = ()) -> list[Download]:
-    """`modules`: as for `Code.in_folder`. Raises OSError."""
-    return downloads_of(Code.in_folder(folder, modules))
-
-
 def downloads_of(code: Code) -> list[Download]:
-    found = [*_named_models(code), *_built_in_models(code), *_urls(code)]
+    found = [*_named_models(code), *_built_in_models(code), *_nltk_data(code), *_urls(code)]
     return list({(one.what, one.code): one for one in found}.values())[:DOWNLOADS_MAX]
 
 
 def _named_models(code: Code) -> Iterator[Download]:
     loads = code.calls(_BY_NAME)
-    has_weights = any(map(_WEIGHTS.search, code.files))
+    has_weights = any(map(_OF_A_NETWORK.search, code.files))
     for call in (*loads, *code.calls(_PIPELINE)):
         if _is_set(call.argument(None, "local_files_only")):
             continue
@@ -78,8 +85,10 @@ def _named_models(code: Code) -> Iterator[Download]:
         if argument is None:
             yield from _repeated(code, call, f"the default model of {_short(call)}")
         elif names := code.strings(argument):
-            for name in [one for one in names if _is_remote(code, call, one)][:VARIANTS_MAX]:
+            remote = [one for one in names if _is_remote(code, call, one)]
+            for name in remote[:VARIANTS_MAX]:
                 yield from _repeated(code, call, name, argument)
+            yield from (_download(call, name) for name in remote[VARIANTS_MAX:])
         elif not has_weights and not (is_pipeline and loads):  # a pipeline also takes a loaded model
             yield _download(call, f"a model for {_short(call)}")
 
@@ -95,6 +104,9 @@ def _is_remote(code: Code, call: Call, name: str) -> bool:
 
 def _built_in_models(code: Code) -> Iterator[Download]:
     calls = [call for call in code.calls(_IF_PRETRAINED) if _is_set(call.argument(None, "pretrained", "weights"))]
+    for call in code.calls(_IF_PRETRAINED):
+        if any(isinstance(one, ast.Constant) and one.value is True for one in call.node.args):
+            calls.append(call)
     for call in code.calls(_UNLESS_UNTRAINED):
         if (weights := call.argument(None, "weights")) is None or "imagenet" in code.strings(weights):
             calls.append(call)
@@ -107,6 +119,15 @@ def _built_in_models(code: Code) -> Iterator[Download]:
         )
         queries = [call for call in code.calls(r".*\.query") if call.argument(None, "query_texts")]
         yield from (_download(call, "Chroma's default model", program) for call in queries)
+
+
+def _nltk_data(code: Code) -> Iterator[Download]:
+    """What its author has downloaded by hand."""
+    used = [(call, names) for pattern, names in _OF_NLTK.items() for call in code.calls(pattern)]
+    if not used or code.calls(r"nltk\.(download|data\.path\.\w+)") or any("nltk_data/" in one for one in code.files):
+        return
+    for call, names in used:
+        yield _download(call, names[0], "\n".join(["import nltk", *(f"nltk.download({one!r})" for one in names)]))
 
 
 def _urls(code: Code) -> Iterator[Download]:
@@ -163,7 +184,8 @@ def _is_of_library(code: Code, file: str, name: str) -> bool:
     if (origin := code.origins[file].get(name.partition(".")[0])) is None:
         return False
     package = origin.name.partition(".")[0]
-    return not any(package in module.removesuffix(".py").split("/") for module in code.trees)
+    others = (module for module in code.trees if not module.endswith(f"/{package}.py") or module != file)
+    return not any(package in module.removesuffix(".py").split("/") for module in others)
 
 
 def _with_imports(code: Code, file: str, line: str) -> str:

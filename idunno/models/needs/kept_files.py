@@ -10,6 +10,8 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from idunno.base.errors import InvalidArgument
+from idunno.models.hosted.volumes import check_volume, normal_path
 from idunno.models.hosted.changed_files import is_data
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.needs.code import BY_FILE, Call, Code
@@ -21,6 +23,7 @@ _SQLITE_URL: Final = re.compile(r"sqlite(?:\+\w+)?:///([^?]+)")
 _ADDS_VECTORS: Final = r".*\.(add|upsert|insert|(add|from)_(documents|texts)|upload_\w+|create_table)"
 _OPENS_STORE: Final = r"chromadb\.PersistentClient|lancedb\.connect"
 _LISTS_FOLDER: Final = r"os\.(listdir|scandir|walk)|.*(send_from_directory|Directory(Loader|Reader))"
+_OF_A_VERSION: Final = re.compile(r"(\.(html|js|css|pth?|onnx|safetensors|gguf|h5|keras|joblib)|model[^/]*\.pkl)$")
 _STATE: Final = (".json", ".jsonl", ".csv")
 _BESIDE_AN_INDEX: Final = (*_STATE, ".pkl", ".pickle", ".npy", ".txt")
 
@@ -30,28 +33,55 @@ class KeptPath(NamedTuple):
 
     path: str
     file: str
+    obstacle: str = ""  # why a volume there would harm the app
 
 
 def kept_paths(code: Code, directory: str) -> list[KeptPath]:
     """Relative to the app's working directory, which is `directory` in the project."""
     paths: dict[str, str] = {}
-    for written, file in (*_databases(code), *_vector_stores(code), *_own_files(code)):
+    for written, file, _ in (*_databases(code), *_vector_stores(code), *_own_files(code)):
         if path := _volume_for(code, written, directory):
             paths.setdefault(path, file)
-    folders = [path for path in paths if path.endswith("/")]
+    folders = [path for path in paths if path.endswith("/") and not _obstacle(code, path, directory)]
     outermost = [path for path in paths if not any(path.startswith(one) for one in folders if one != path)]
-    return [KeptPath(path, paths[path]) for path in sorted(outermost)[:PATHS_MAX]]
+    return [KeptPath(path, paths[path], _obstacle(code, path, directory)) for path in sorted(outermost)[:PATHS_MAX]]
+
+
+def _obstacle(code: Code, path: str, directory: str) -> str:
+    name = joined(directory, path)
+    if shipped := next(filter(_OF_A_VERSION.search, _files_in(code, name)), ""):
+        return f"a volume there would keep {shipped} from changing"
+    if _is_removed(code, name, directory):
+        return "the code removes that folder, which a volume does not allow"
+    try:
+        check_volume([normal_path(path)], 0)
+    except InvalidArgument:
+        return "a volume cannot have that path"
+    return ""
+
+
+def _is_removed(code: Code, name: str, directory: str) -> bool:
+    removed = (path for call in code.calls(r"shutil\.rmtree") for path in code.strings(call.argument(0)))
+    return any(_in_project(path, directory) == name for path in removed)
+
+
+def _in_project(path: str, directory: str) -> str:
+    if BY_FILE in path:
+        return joined(f".{path.rpartition(BY_FILE)[2]}")
+    return joined(directory, path)
 
 
 def _volume_for(code: Code, written: str, directory: str) -> str:
     """The file's folder if that has nothing else of the project; "" if it needs no volume."""
-    name = joined(f".{written.rpartition(BY_FILE)[2]}") if BY_FILE in written else joined(directory, written)
+    name = _in_project(written, directory)
     if not name or re.search(r"[*:$]|^\.\.", name) or not name.isprintable():
         return ""
     is_folder, parent = written.endswith("/"), posixpath.dirname(name)
     if not is_data(f"{name}/_" if is_folder else name):
         return ""
-    if not is_folder and parent and not parent.startswith(("/", "~")) and set(_files_in(code, parent)) <= {name}:
+    is_alone = all(f"{one}/".startswith(f"{name}/") for one in _files_in(code, parent))
+    is_too_wide = parent in ("", directory) or parent.startswith("/") or parent.endswith("~")
+    if is_alone and not is_too_wide and (not is_folder or _is_removed(code, name, directory)):
         name, is_folder = parent, True
     if any(one.endswith(".py") for one in _files_in(code, name)):
         return ""

@@ -2,18 +2,30 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from idunno.models.needs.code import Code
+from idunno.models.needs.code import Code, dotted
 from idunno.models.needs.downloads import downloads_of
 
 HTTPS: Final = 443
+OLLAMA_PORT: Final = 11434
+HUB_CLIENTS: Final = r"huggingface_hub\.\w*InferenceClient|.*\.HuggingFace(Endpoint\w*|Hub)|gradio\.(Interface\.)?load"
+_OLLAMA: Final = r"ollama\.\w+|(langchain|llama_index).*\.\w*Ollama\w*"
 _CLIENTS: Final = (
     r"(langchain_)?(openai|anthropic|groq|cohere|mistralai|pinecone|google_genai|gtts|googletrans|deep_translator)\..*"
-    r"|google\.(generativeai|genai)\..*|huggingface_hub\.InferenceClient|.*\.(recognize_google|HuggingFaceEndpoint)"
+    r"|google\.(generativeai|genai)\..*|(langchain|llama_index).*\.(Chat)?(OpenAI|Groq)(Embeddings?)?|.*\.recognize_google"
+    rf"|(youtube_transcript_api|edge_tts|replicate|together)\..*|{HUB_CLIENTS}|{_OLLAMA}"
 )
+_DEFAULT_KEYS: Final = {
+    "OPENAI_API_KEY": r"(openai|langchain|llama_index).*\.(Async|Chat)?OpenAI(Embeddings?)?",
+    "GROQ_API_KEY": r"(groq|langchain|llama_index).*\.(Async|Chat)?Groq",
+    "ANTHROPIC_API_KEY": r"(anthropic|langchain|llama_index).*\.(Async|Chat)?Anthropic",
+    "GOOGLE_API_KEY": r"langchain_google_genai\.\w*GenerativeAI\w*",
+}
+"""The variables that clients read if they are given no key."""
 _REQUESTS: Final = r"(requests|httpx)\.(get|post|put)|urllib\.request\.urlopen"
 _URL: Final = re.compile(r"http(s?)://(?:[^/@]*@)?([\w.-]+)(?::([0-9]{1,5}))?(/|$)")
 
@@ -32,11 +44,17 @@ def services_of(code: Code) -> list[Service]:
 
 
 def api_keys(code: Code) -> list[str]:
-    """The variables from which it reads them."""
-    calls = code.calls(r"os\.(getenv|environ\.get)")
-    return sorted(
-        {name for call in calls for name in code.strings(call.argument(0)) if re.fullmatch(r"\w+_API_KEY", name)}
-    )
+    """The variables from which it reads them, unless it sets them itself."""
+    names = {name for call in code.calls(r"os\.(getenv|environ\.get)") for name in code.strings(call.argument(0))}
+    for name, pattern in _DEFAULT_KEYS.items():
+        if any(call.argument(None, "api_key", name.lower()) is None for call in code.calls(pattern)):
+            names.add(name)
+    items = [node for node in code.nodes if isinstance(node, ast.Subscript) and dotted(node.value).endswith("environ")]
+    names.update(name for node in items for name in code.strings(node.slice))
+    for node in code.nodes:
+        if isinstance(node, ast.Assign) and node.targets[0] in items and "env" not in ast.unparse(node.value):
+            names = {name for name in names if name not in ast.unparse(node.targets[0])}
+    return sorted(name for name in names if re.fullmatch(r"\w+_API_(KEY|TOKEN)", name))
 
 
 def _services(code: Code) -> Iterator[Service]:
@@ -50,7 +68,9 @@ def _services(code: Code) -> Iterator[Service]:
         for url in urls:
             if url[2] not in ("localhost", "127.0.0.1", "0.0.0.0"):  # that may be the app itself
                 yield Service(url[2], int(url[3] or (HTTPS if url[1] else 80)), call.file)
-        if address is None:
+        if re.fullmatch(_OLLAMA, call.name):
+            yield Service("Ollama", int(urls[0][3] or HTTPS) if urls else OLLAMA_PORT, call.file)
+        elif address is None:
             yield Service(f"the API of {call.name}", HTTPS, call.file)
         elif not urls:
             yield Service("a URL", 0, call.file)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from idunno.models.kinds.newer_syntax import parse_any
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
 from idunno.models.kinds.code_paths import nodes
@@ -106,6 +107,14 @@ class Folder:
                     self.invalid[name] = str(error)
         return self._trees[name]
 
+    def any_tree(self, name: str) -> ast.Module:
+        """As `tree`, but also for a module with the syntax of a newer Python."""
+        tree = self.tree(name)
+        if name in self.invalid:
+            with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
+                return parse_any(self.files[name].read_bytes())
+        return tree
+
     def module(self, path: str) -> str:
         """The file of the module a/b; "" if there is none."""
         return next((name for name in (joined(path, "__init__.py"), f"{path}.py") if name in self.files), "")
@@ -115,7 +124,7 @@ class Folder:
         modules, needs = [entry], []
         roots = [*parents(entry), *(joined(one, "src") for one in parents(entry))]
         for name in modules:  # grows during the loop
-            for level, module, members in _imports(self.tree(name)):
+            for level, module, members in _imports(self.any_tree(name)):
                 for root in parents(name)[level - 1 : level] if level else roots:
                     path = joined(root, module)
                     found = [self.module(one) for one in (path, *(joined(path, member) for member in members))]

@@ -35,8 +35,20 @@ class OwnServer(NamedTuple):
 
 
 def servers_in(folder: Folder) -> list[OwnServer]:
-    names = (name for name in folder.files if name.endswith(".py") and not TESTS.search(name))
-    return [one for name in names for one in _server_of(folder, name)][:APPS_MAX]
+    names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
+    servers = [one for name in names for one in _server_of(folder, name)][:APPS_MAX]
+    if servers and all(_only_defines(folder, one) for one in servers):
+        return list(_scripts_of(folder, names, servers))[:APPS_MAX] or servers
+    return servers
+
+
+def _scripts_of(folder: Folder, names: Sequence[str], helpers: Sequence[OwnServer]) -> Iterator[OwnServer]:
+    """The scripts that start a server in another module's function or class."""
+    for name in names:
+        modules = folder.imported(name)[0][1:]
+        library = next((one.library for one in helpers if one.file in modules), "")
+        if library and isinstance(folder.any_tree(name).body[-1], ast.If | ast.Expr):
+            yield OwnServer(name, library)
 
 
 def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
@@ -46,7 +58,7 @@ def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
         lambda one: not ASIDE.search(one.file),
         lambda one: one.file not in imported and "/pages/" not in f"/{one.file}",
         lambda one: one.library not in ("gradio", "streamlit"),  # beside an API, these are its clients
-        lambda one: not _only_defines(folder.tree(one.file)),
+        lambda one: not _only_defines(folder, one),
         lambda one: is_run_by_readme(folder, one.file),
         lambda one: not posixpath.dirname(one.file),
         lambda one: _USUAL_NAME.fullmatch(one.file),
@@ -56,12 +68,16 @@ def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
     return list(servers)
 
 
-def _only_defines(tree: ast.Module) -> bool:
-    """Whether it is a helper, whose functions nothing calls. BentoML's services are classes."""
-    statements = tree.body[1:] if ast.get_docstring(tree) else tree.body
-    return bool(statements) and all(
-        isinstance(one, ast.Import | ast.ImportFrom | ast.FunctionDef) for one in statements
-    )
+def _only_defines(folder: Folder, server: OwnServer) -> bool:
+    """Whether the server is in a function or class that its module does not call."""
+    body = folder.any_tree(server.file).body
+    definitions = [one for one in body if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
+    if not definitions or server.library == "bentoml":  # whose services are classes
+        return False
+    rest = ast.Module([one for one in body if one not in definitions], [])
+    used = {node.id for node in ast.walk(rest) if isinstance(node, ast.Name)}
+    is_started = re.search(_SIGNS[server.library], ast.unparse(rest), re.MULTILINE)
+    return not is_started and used.isdisjoint(one.name for one in definitions)
 
 
 def library_in(text: str, with_imported: Callable[[], str]) -> str:

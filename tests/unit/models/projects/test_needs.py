@@ -27,7 +27,7 @@ DEPLOY = "idunno deploy rag ."
 
 
 def code_of(source, others=()):
-    return Code.in_folder(Folder(write_files(Path(), {"app.py": source, **dict.fromkeys(others, "")})))
+    return Code.in_folder(Folder(write_files(Path(), {"app.py": source, **dict.fromkeys(others, "")})), (), {"SIZE": "tiny"})
 
 
 @pytest.mark.parametrize(
