@@ -29,7 +29,7 @@ from idunno.features.config.core import CONFIG
 from idunno.features.drift import cli as drift
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
-from idunno.features.refusals.client import container_advice, sandbox_warnings
+from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.fetched import listing
@@ -90,7 +90,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             *drift.lines(days),
             *accuracy.lines(scores),
             *(f"warning: {text}" for text in warnings),
-            *(await container_advice(cluster, found.model, warnings) if app else ()),
+            *await command_advice(cluster, found.model, warnings, config, is_app=app is not None),
         ]
         page.append(f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit")
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}

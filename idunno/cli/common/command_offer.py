@@ -37,7 +37,7 @@ def offering_command(command: Callable[..., None]) -> Callable[..., None]:
         finally:
             HINTS.reset(token)
         if (whole := _offered(hints, arguments)) is not None and _agrees():
-            if whole.volumes and not (IS_TRIAL.get() or arguments["dry_run"]):
+            if whole.volumes and not arguments["dry_run"]:
                 work(lambda cluster: cluster.set_config(whole.options.model, volumes=whole.volumes, told=note))
             command(**arguments | _arguments_of(whole.options))
         elif status:

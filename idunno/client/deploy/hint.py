@@ -45,6 +45,8 @@ class Hint:
         self.is_on = may_read and is_local and not (request.api or request.choices)
         self._options = replace(request.project, model=request.model, path=str(path) if is_local else "", access=access)
         self._is_declared = path is not request.path
+        has_second_process = request.counts.ask_for_several or request.rollout.is_trial
+        self._allows_volume = not (IS_TRIAL.get() or has_second_process or request.rollout.strict)
         self._attempt: Attempt | None = None
         self.messages = deque[str](maxlen=MESSAGES_MAX)
         self.choices: Sequence[WholeCommand] = ()
@@ -81,10 +83,9 @@ class Hint:
         from idunno.models.builds.whole_command import completed_line
 
         def whole(line: re.Match[str]) -> str:
-            text = line[0]
             with _optional():
-                text = _lines(completed_line(text, self._own()))
-            return text
+                return _lines(self._allowed(completed_line(line[0], self._own())))
+            return line[0]
 
         return _COMMAND.sub(whole, message)
 
@@ -122,12 +123,15 @@ class Hint:
         is_offered = any(map(_COMMAND.search, self.messages))
         commands = []
         with _optional():
-            commands = whole_commands(own)
+            commands = self._allowed(whole_commands(own))
         return [one for one in commands if one.gains or (self._additions(one) and not is_offered)]
+
+    def _allowed(self, commands: list[WholeCommand]) -> list[WholeCommand]:
+        return commands if self._allows_volume else [replace(one, volumes=()) for one in commands]
 
     def _additions(self, command: WholeCommand) -> list[str]:
         additions = ["`--fetch` stores its downloads"] if command.options.fetch != self._options.fetch else []
-        return [*additions, "a volume keeps its files"] if command.volumes and not IS_TRIAL.get() else additions
+        return [*additions, "a volume keeps its files"] if command.volumes else additions
 
     def _gains(self, commands: Sequence[WholeCommand]) -> str:
         parts = list(dict.fromkeys(part for one in commands for part in self._additions(one)))
@@ -138,18 +142,20 @@ class Hint:
         return sentence[0].upper() + sentence[1:]
 
     def _declared(self, command: WholeCommand) -> str:
+        given, options = self._options, command.options
         values = {
             "container": bool(command.gains),
-            "command": command.options.command != self._options.command and command.options.command,
-            "fetch": command.options.fetch != self._options.fetch,
-            "volumes": command.volumes and [*self._options.config.volumes, *command.volumes],
+            "command": options.command != given.command and options.command,
+            "fetch": options.fetch != given.fetch,
+            **{f"env.{name}": text for name, text in options.env.items() if name not in given.env},
+            "secrets": options.access.secrets != given.access.secrets and options.access.secrets,
+            "network": options.access.ports != given.access.ports and options.access.ports,
+            "config.volumes": command.volumes and [*given.config.volumes, *command.volumes],
         }
         return ", ".join(f"`{key} = {json.dumps(value)}`" for key, value in values.items() if value)
 
 
 def _lines(commands: Sequence[WholeCommand]) -> str:
-    if IS_TRIAL.get():
-        commands = [replace(one, volumes=()) for one in commands]
     return "\n".join(line for one in commands for line in one.lines())
 
 

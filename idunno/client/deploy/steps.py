@@ -31,8 +31,11 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
     hint.set_config(checked.provisions.config)
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
         source = await find_source(client, request, checked.provisions, listener, copies)
+        if request.project.fetches:  # that start may fail for what else is lacking
+            await warn_of_needs(hint, source.found, listener)
         source = await add_fetched(client, request, checked, source, listener, copies)
-        await warn_of_needs(hint, source.found, listener)
+        if not request.project.fetches:
+            await warn_of_needs(hint, source.found, listener)
         plan = await plan_version(client, request, checked, source)
         announce_plan(plan, listener)
         deadline = client._deadline(DEPLOY_S)

@@ -6,6 +6,7 @@ import logging
 import posixpath
 import re
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -15,10 +16,10 @@ from idunno.client.serving.stored import serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.changed_files import REMEDY, listed
-from idunno.models.hosted.config import NO_CONFIG
+from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
 from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.remedies import PROGRAMS, lacks_in
+from idunno.models.runs.remedies import PROGRAMS, lacks_in, options_in
 from idunno.scheduler.api.calls import ByModel
 
 log = logging.getLogger("idunno.client")
@@ -69,28 +70,50 @@ async def sandbox_warnings(client: Base, model: str, version: int) -> list[str]:
     return warnings
 
 
-async def container_advice(client: Base, model: str, warnings: Sequence[str]) -> list[str]:
-    """For a web app that was refused a program: the lines with its command for a container."""
-    if not any(one.what == PROGRAMS for one in lacks_in(warnings)):
+async def command_advice(
+    client: Base, model: str, warnings: Sequence[str], config: ModelConfig, *, is_app: bool
+) -> list[str]:
+    """The lines with one command for all that the warnings ask for, if that takes a deploy."""
+    wanted = options_in(warnings)
+    needs_container = is_app and any(one.what == PROGRAMS for one in lacks_in(warnings))
+    if not (needs_container or wanted.fetch or wanted.ports):
         return []
     if (stored := await serving_version(client, model)) is None:
         return []
+    # These would slow other commands.
+    from idunno.models.builds.attempts import Attempt
+    from idunno.models.builds.whole_command import completed
+
     spec = await stored_spec(client, stored, NO_CONFIG)
     files = {file.path for file in stored.files}
-    command = container_options(model, spec.launch, spec.flags.access, files).deploy_command()
-    return [f"In a container, it gets {PROGRAMS}. In its project's folder, run this with your other options:", command]
+    options = stored_options(model, spec.launch, spec.flags.access, files, in_container=needs_container)
+    command = completed(Attempt(replace(options, config=config), messages=warnings))
+    gain = f"In a container, it gets {PROGRAMS}. " if needs_container else ""
+    others = (
+        "your other options and a `--warm` request that starts the download" if wanted.fetch else "your other options"
+    )
+    return [f"{gain}In its project's folder, run this with {others}:", *command.lines()]
 
 
-def container_options(model: str, launch: Launch, access: Access, files: Collection[str]) -> ProjectOptions:
-    """The options that a stored web app records. A Dockerfile says itself which app starts."""
+def stored_options(
+    model: str, launch: Launch, access: Access, files: Collection[str], *, in_container: bool
+) -> ProjectOptions:
+    """The options that a stored version records. `in_container`: it is to move into one, where a
+    Dockerfile says itself which app starts."""
     start = launch.start or Start()
     sources = [*files, *start.pythons, *(line.partition(": ")[0] for line in start.differences)]
-    has_dockerfile = any(re.search("(?i)(docker|container)file", name) for name in sources)
+    uses_dockerfile = in_container and any(re.search("(?i)(docker|container)file", name) for name in sources)
+    names_app = launch.app and not (launch.container or uses_dockerfile or start.server == RUNSERVER)
+    flags = launch.container.flags if launch.container else ()
     return ProjectOptions(
         model=model,
         path=".",
-        container=True,
-        web="" if has_dockerfile or start.server == RUNSERVER else _app_by_file(launch, files),
+        container=True if in_container or launch.container else None,
+        command=dict(flags).get("--command", ""),
+        port=launch.container.port if launch.container else 0,
+        python=dict(flags).get("--python", ""),
+        apt=tuple(value for flag, value in flags if flag == "--apt"),
+        web=_app_by_file(launch, files) if names_app else "",
         route=launch.route,
         env=launch.env,
         env_file=Path(".env") if access.env_file else None,

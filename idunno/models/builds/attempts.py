@@ -8,27 +8,27 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from idunno.models.dockerfiles.libraries import MODULES
-from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
-from idunno.models.kinds.files import REQUIREMENTS
-from idunno.models.needs.packages import implied_packages, spacy_models
-from idunno.models.requirements.lines import lines_of, name_of
 from idunno.base.text import some_of
 from idunno.models.builds.build import Build
 from idunno.models.builds.plans import plan_container
 from idunno.models.builds.started_code import started_code
 from idunno.models.builds.versions import container_version
+from idunno.models.dockerfiles.libraries import MODULES
+from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
 from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
+from idunno.models.kinds.files import REQUIREMENTS
 from idunno.models.kinds.repositories import Choices
 from idunno.models.needs.code import Code
 from idunno.models.needs.downloads import Download, downloads_of
 from idunno.models.needs.kept_files import kept_paths
+from idunno.models.needs.packages import implied_packages, spacy_models
 from idunno.models.needs.programs import programs_of
 from idunno.models.needs.services import HTTPS, HUB_CLIENTS, api_keys, services_of
 from idunno.models.projects.commands import file_of
 from idunno.models.projects.find import find_project
+from idunno.models.requirements.lines import lines_of, name_of
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.supplied import unsupplied
 
@@ -60,6 +60,7 @@ def _needs(attempt: Attempt, found: FoundModel) -> Iterator[str]:
     if attempt.build is not None:
         modules, directory = started_code(attempt.build)
         code = Code.in_folder(attempt.build.project.folder, modules, options.variables)
+        yield from _of_streamlit(attempt.build, code)
     elif found.runtime in (WEB, "python"):
         code, directory = Code.of_version(found, options.variables), found.run_files.launch.directory
         yield from _of_sandbox(found, code)
@@ -73,6 +74,14 @@ def _needs(attempt: Attempt, found: FoundModel) -> Iterator[str]:
             yield f"{call.file}: with fetched files, {call.name} is refused: {ONLINE}"
     yield from _of_services(options, found, code)
     yield from _of_files(options, code, directory)
+
+
+def _of_streamlit(build: Build, code: Code) -> Iterator[str]:
+    """`st.secrets` reads only that file, and fails in the first session without it."""
+    readers = [name for name in code.importers("streamlit") if "st.secrets" in build.project.folder.text(name)]
+    if readers and not any(name.endswith(".streamlit/secrets.toml") for name in build.context.sizes()):
+        how = "let it read `os.environ`, and set that with `--secret NAME`"
+        yield f"{readers[0]}: it reads `st.secrets`, but its image gets no .streamlit/secrets.toml: {how}"
 
 
 def _of_sandbox(found: FoundModel, code: Code) -> Iterator[str]:
@@ -94,7 +103,9 @@ def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
     if "transformers" in listed:
         listed = listed | {"huggingface-hub", "safetensors", "tokenizers"}
     own = {part for name in code.trees for part in name.removesuffix(".py").split("/")}
-    return [name for module, name in MODULES.items() if name not in listed and module not in own and code.importers(module)]
+    return [
+        name for module, name in MODULES.items() if name not in listed and module not in own and code.importers(module)
+    ]
 
 
 def _of_files(options: ProjectOptions, code: Code, directory: str) -> Iterator[str]:

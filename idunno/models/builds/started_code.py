@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import posixpath
 from typing import NamedTuple
 
 from idunno.models.builds.build import Build
 from idunno.models.projects import scripts
 from idunno.models.projects.commands import commands_of, file_of, steps_of
-from idunno.models.projects.folder import joined
+from idunno.models.projects.own_servers import with_pages
 
 
 class StartedCode(NamedTuple):
@@ -27,9 +26,8 @@ def started_code(build: Build) -> StartedCode:
     words = [word for step in steps_of(folder, recipe, {}) for word in step.words]
     entries = [one.file for one in commands]
     entries += filter(None, (file_of(folder, recipe, word) for word in words if word.endswith(".py")))
-    if entries and "streamlit" in words:
-        pages = joined(posixpath.dirname(entries[0]), "pages")
-        entries += [name for name in folder.files if name.startswith(f"{pages}/") and name.endswith(".py")]
     modules = [name for entry in entries for name in scripts.reached(folder, entry)]
+    if "streamlit" in words:
+        modules = with_pages(folder, modules)
     directory = commands[0].directory if commands else None
     return StartedCode(list(dict.fromkeys(modules)), build.project.directory if directory is None else directory)

@@ -47,6 +47,7 @@ def suggest(options: ProjectOptions, lacks: Sequence[Lack]) -> Suggestion | None
                 return None
             options = replace(options, command=_usual_command(build, options))
         gains = [one.what for one in lacks if _is_supplied(one, build)]
+        gains = [one for one in gains if one != remedies.OWN_IMAGE] or gains  # the others say more
     except SeveralApps as error:
         is_wanted = any(one.what == remedies.OWN_SERVER for one in lacks) and not options.web
         return Suggestion([remedies.OWN_SERVER], error.choices) if is_wanted else None
@@ -115,6 +116,8 @@ def _is_supplied(lack: Lack, build: Build) -> bool:
     folder = build.project.folder
     if lack.what == remedies.NEWER_PYTHON:  # and not a typing error
         return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
+    if lack.what == remedies.OWN_IMAGE:
+        return build.written is None
     if lack.what == remedies.PYTHON:
         return _has_other_python(build.recipe)
     if lack.what == remedies.IMPORTED:

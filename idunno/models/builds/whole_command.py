@@ -40,7 +40,7 @@ class WholeCommand:
 
 def whole_commands(attempt: Attempt) -> list[WholeCommand]:
     """One for each app that it could mean. Raises InvalidArgument, OSError."""
-    return _in_a_container(attempt, _lacks(attempt)) or [_completed(attempt)]
+    return _in_a_container(attempt, _lacks(attempt)) or [completed(attempt)]
 
 
 def completed_line(line: str, own: Attempt) -> list[WholeCommand]:
@@ -48,10 +48,10 @@ def completed_line(line: str, own: Attempt) -> list[WholeCommand]:
     stays in the sandbox if it can work there. Raises InvalidArgument, OSError."""
     options = _options_in(line, own.options)
     if (options.path, options.web) == (own.options.path, own.options.web):
-        return [_completed(replace(own, options=options))]
+        return [completed(replace(own, options=options))]
     other = plan_attempt(options)
-    lacks = [one for one in _lacks(other) if one.what in (remedies.PROGRAMS, remedies.WEBSOCKETS)]
-    return _in_a_container(other, lacks) or [_completed(other)]
+    lacks = [one for one in _lacks(other) if one.what in (remedies.PROGRAMS, remedies.WEBSOCKETS, remedies.IMPLIED)]
+    return _in_a_container(other, lacks) or [completed(other)]
 
 
 def _options_in(line: str, given: ProjectOptions) -> ProjectOptions:
@@ -88,19 +88,20 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Lack]) -> list[WholeComman
     for options in suggestion.choices:
         planned = plan_attempt(options)
         planned = replace(planned, messages=[*planned.messages, *refusals])
-        commands.append(replace(_completed(planned), gains=suggestion.gains))
+        commands.append(replace(completed(planned), gains=suggestion.gains))
     return commands
 
 
-def _completed(attempt: Attempt) -> WholeCommand:
+def completed(attempt: Attempt) -> WholeCommand:
+    """With the options that its messages ask for."""
     options, wanted = attempt.options, remedies.options_in([*attempt.messages, *attempt.needs])
     ports = {*options.access.ports, *(port for port in wanted.ports if port not in options.config.network)}
     secrets = tuple(dict.fromkeys([*options.access.secrets, *sorted(wanted.secrets)]))
     options = replace(
         options,
-        fetch=True if wanted.fetch and attempt.may_fetch else options.fetch,
+        fetch=True if wanted.fetch and options.fetch is None and not options.warm else options.fetch,
         access=msgspec.structs.replace(options.access, ports=tuple(sorted(ports)), secrets=secrets),
-        env={**_variables_of_service(attempt), **options.env},
+        env={**_variables_of_service(attempt), **wanted.variables, **options.env},
         env_file=options.env_file or (attempt.found.unused_env_file if attempt.found else None),
     )
     volumes: list[str] = []

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
-from idunno.models.needs.packages import WITH_TORCH
 from idunno.base.errors import InvalidArgument
 from idunno.models.dockerfiles import libraries, syntax, tools
 from idunno.models.dockerfiles.index_access import INDEX, IndexAccess, credentials_in
@@ -19,6 +18,7 @@ from idunno.models.dockerfiles.listing import Listing
 from idunno.models.dockerfiles.project import Project
 from idunno.models.dockerfiles.serving import Serving
 from idunno.models.dockerfiles.syntax import SECRETS, in_app
+from idunno.models.needs.packages import WITH_TORCH
 from idunno.models.projects.folder import joined
 from idunno.models.requirements import WHEELS
 from idunno.models.requirements.lines import name_of

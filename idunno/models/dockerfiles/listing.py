@@ -10,7 +10,6 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
-from idunno.models.needs.packages import implied_packages, spacy_models
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models.dockerfiles import libraries, tools
@@ -20,6 +19,7 @@ from idunno.models.dockerfiles.serving import Serving
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for, saved_releases
 from idunno.models.needs.code import Code
+from idunno.models.needs.packages import implied_packages, spacy_models
 from idunno.models.packages.choosing import Survey, library_of, survey
 from idunno.models.packages.known_packages import OUTDATED
 from idunno.models.packages.own_package import PROJECT_FILES, own_package

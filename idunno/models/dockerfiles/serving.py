@@ -87,6 +87,8 @@ def choose_serving(project: Project) -> Serving:
     started = Recipe(joined(serving.directory, "_"), "platform", serving.command)
     words = [word for step in steps_of(folder, started, options.variables) for word in step.words]
     commands = list(commands_of(folder, started, {**serving.recipe.env, **options.variables}))
+    if "streamlit" in words:
+        serving = replace(serving, modules=own_servers.with_pages(folder, serving.modules))
     if not commands:
         return replace(serving, words=words)
     words.append(commands[0].server.value("worker_class") or "")
@@ -289,8 +291,6 @@ def _of_server(project: Project, server: OwnServer, declared: Sequence[Recipe]) 
     launch, modules = launch_of(Declarations(folder, app, choice, variables), variables)
     module = launch.app.partition(":")[0]
     if server.library == "streamlit":
-        pages = joined(posixpath.dirname(server.file), "pages")
-        modules += [name for name in folder.files if name.startswith(f"{pages}/") and name.endswith(".py")]
         line = f"streamlit run {shlex.quote(_relative(server.file, launch.directory))} --server.port $PORT"
     elif server.library == "bentoml":
         name = (project.options.web or project.manifest.service).partition(":")[2] or _last_service(folder, server.file)

@@ -16,13 +16,13 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from idunno.models.kinds.newer_syntax import parse_any
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.contents import head, is_pickle, pieces
 from idunno.models.kinds.files import walk
 from idunno.models.kinds.folders import LISTED_MAX
+from idunno.models.kinds.newer_syntax import parse_any
 from idunno.models.kinds.repositories import CONFIG
 
 EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"

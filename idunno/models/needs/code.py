@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.code_paths import UNKNOWN
-from idunno.models.kinds.newer_syntax import parse_any
 from idunno.models.needs import config_files
 from idunno.models.needs.values import AppValues, argument_of
 from idunno.models.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
@@ -48,7 +47,13 @@ class Code:
     """The modules that an app runs. `files`: all the project's. `scripts`: the modules that run as
     `__main__`. `variables`: those that its deployer has set."""
 
-    def __init__(self, trees: Mapping[str, ast.Module], files: Mapping[str, Path], scripts: Collection[str], variables: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        trees: Mapping[str, ast.Module],
+        files: Mapping[str, Path],
+        scripts: Collection[str],
+        variables: Mapping[str, str],
+    ) -> None:
         self.trees = {name: _as_run(tree, is_main=name in scripts) for name, tree in trees.items()}
         self.files, self._variables = files, variables
         self.origins = {name: dict(_origins(tree)) for name, tree in self.trees.items()}
@@ -110,7 +115,7 @@ class Code:
 
     @cached_property
     def _at_start(self) -> set[ast.AST]:
-        """The nodes that run only once: outside of functions, or in those that only such nodes call.
+        """The nodes that run once: outside of functions, or in those that only such nodes call.
         Streamlit runs its whole script for each request."""
         functions = [node for node in self.nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
         scripts = [self.trees[name] for name in self.importers("streamlit")]

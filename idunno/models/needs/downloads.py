@@ -5,13 +5,12 @@ from __future__ import annotations
 import ast
 import posixpath
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import islice, product
 from typing import Final, NamedTuple
 
 from idunno.base.text import one_line
 from idunno.models.needs.code import BY_FILE, Call, Code, dotted
-from idunno.models.projects.folder import Folder
 
 DOWNLOADS_MAX: Final = 50
 VARIANTS_MAX: Final = 8
@@ -55,7 +54,9 @@ _OF_NLTK: Final = {
 _REQUEST: Final = r"(requests|httpx)\.get|urllib\.request\.urlopen"
 _WEIGHTS: Final = re.compile(r"\.(pth?|bin|onnx|safetensors|gguf|h5|keras|ckpt|pkl|joblib|tflite|npy|zip|gz)(\?|$)")
 _OF_A_NETWORK: Final = re.compile(r"(\.(pth?|onnx|safetensors|gguf|h5|ckpt|pb)|model[\w-]*\.bin)$")
-_DECIDES_FILES: Final = re.compile(r"revision|subfolder|filename|weights|lang|task|model_file|.*_(dir|folder|root|directory|patterns)")
+_DECIDES_FILES: Final = re.compile(
+    r"revision|subfolder|filename|weights|lang|task|model_file|.*_(dir|folder|root|directory|patterns)"
+)
 _OF_THE_MACHINE: Final = re.compile(r"device.*|.*token|.*_key|model_kwargs|load_in_\dbit|compute_type")
 
 
@@ -184,7 +185,8 @@ def _is_of_library(code: Code, file: str, name: str) -> bool:
     if (origin := code.origins[file].get(name.partition(".")[0])) is None:
         return False
     package = origin.name.partition(".")[0]
-    others = (module for module in code.trees if not module.endswith(f"/{package}.py") or module != file)
+    # A module such as services/whisper.py does not import itself.
+    others = (module for module in code.trees if module != file or not file.endswith(f"/{package}.py"))
     return not any(package in module.removesuffix(".py").split("/") for module in others)
 
 

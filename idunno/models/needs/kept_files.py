@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.hosted.volumes import check_volume, normal_path
 from idunno.models.hosted.changed_files import is_data
+from idunno.models.hosted.volumes import check_volume, normal_path
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.needs.code import BY_FILE, Call, Code
 from idunno.models.projects.folder import joined

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from idunno.models.kinds.newer_syntax import parse_any
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
 from idunno.models.kinds.code_paths import nodes
 from idunno.models.kinds.files import is_included
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
+from idunno.models.kinds.newer_syntax import parse_any
 
 SCANNED_MAX: Final = 200_000
 """A project may hold the images that its model was trained on."""

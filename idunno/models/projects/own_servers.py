@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from idunno.models.projects.apps import APPS_MAX, ASIDE
-from idunno.models.projects.folder import TESTS, Folder
+from idunno.models.projects.folder import TESTS, Folder, joined
 from idunno.models.projects.readme import is_run_by_readme
 
 _SIGNS: Final = {
@@ -54,6 +54,8 @@ def _scripts_of(folder: Folder, names: Sequence[str], helpers: Sequence[OwnServe
 def likeliest(folder: Folder, servers: Sequence[OwnServer]) -> list[OwnServer]:
     """The servers between which nothing decides."""
     imported = {name for one in servers for name in folder.imported(one.file)[0][1:]}
+    menus = [one.file for one in servers if ".navigation(" in folder.text(one.file)]
+    imported.update(name for menu in menus for name in with_pages(folder, [menu])[1:])
     signs: list[Callable[[OwnServer], object]] = [
         lambda one: not ASIDE.search(one.file),
         lambda one: one.file not in imported and "/pages/" not in f"/{one.file}",
@@ -78,6 +80,17 @@ def _only_defines(folder: Folder, server: OwnServer) -> bool:
     used = {node.id for node in ast.walk(rest) if isinstance(node, ast.Name)}
     is_started = re.search(_SIGNS[server.library], ast.unparse(rest), re.MULTILINE)
     return not is_started and used.isdisjoint(one.name for one in definitions)
+
+
+def with_pages(folder: Folder, modules: Sequence[str]) -> list[str]:
+    """The modules of a Streamlit app, with its other pages and what those import."""
+    if not modules:
+        return []
+    place = posixpath.dirname(modules[0])
+    named = re.findall(r"""\bPage\(\s*(?:page *= *)?["']([^"']+)""", "\n".join(map(folder.text, modules)))
+    starts = (f"{joined(place, 'pages')}/", *(joined(place, name) for name in named))
+    pages = [name for name in folder.files if name.startswith(starts) and name.endswith(".py")]
+    return list(dict.fromkeys([*modules, *(name for page in pages for name in folder.imported(page)[0])]))
 
 
 def library_in(text: str, with_imported: Callable[[], str]) -> str:

@@ -9,6 +9,8 @@ import shlex
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
+
 OWN_SERVER: Final = "its own server"
 PYTHON: Final = "its own Python"
 NEWER_PYTHON: Final = "a newer Python"
@@ -17,6 +19,8 @@ COMMANDS: Final = "its own commands"
 PROGRAMS: Final = "child processes"
 WEBSOCKETS: Final = "WebSockets"
 IMPORTED: Final = "the packages that it imports"
+OWN_IMAGE: Final = "the setup of its own Dockerfile"
+IMPLIED: Final = "the packages that its code needs"
 _SIGNS: Final = {
     OWN_SERVER: r"cannot be served as it is: (?!its web app \S+ is not valid)|(no|not a) model of a known kind"
     r"|has \d+ models|has no web app|is a BentoML project|starts its own server|has no run call that idunno knows",
@@ -33,9 +37,12 @@ _SIGNS: Final = {
     PROGRAMS: r"the sandbox refused (to start the program|the program|a child process)|sandbox starts no programs",
     WEBSOCKETS: r"is not served: .*WebSocket",
     IMPORTED: r"No module named '",
+    "volumes outside its project": r"what it writes to .*: only a container can keep",
+    IMPLIED: r"which its list of packages lacks$",
+    OWN_IMAGE: r"\b(Import|ModuleNotFound|FileNotFound|Permission|OS|Lookup)Error\b|unable to open database file",
 }
 _VOLUME: Final = re.compile(r"--volume ('[^']*'|[\w@%+=./-]+)")
-_REFUSAL: Final = re.compile(r"\brefused\b.*--(fetch|network)")
+_REFUSAL: Final = re.compile(r"\brefused\b.*--(fetch|network)|deploy (it )?with `--(fetch|network)")
 
 
 class Lack(NamedTuple):
@@ -57,6 +64,7 @@ class Wanted(NamedTuple):
     volumes: set[str]
     ports: set[int]
     secrets: set[str]
+    variables: dict[str, str]
 
 
 def lacks_in(messages: Iterable[str]) -> list[Lack]:
@@ -71,12 +79,13 @@ def refusals_in(messages: Iterable[str]) -> list[str]:
 
 def options_in(messages: Iterable[str]) -> Wanted:
     lines = _lines(messages)
-    others = [line for line in refusals_in(lines) if "--fetch" not in line or "--network 443" not in line]
+    ports = re.findall(r"--network ([0-9,]+)", "\n".join(refusals_in(lines)))
     return Wanted(
         fetch=any("`--fetch`" in line for line in lines),
         volumes={shlex.split(word)[0] for line in lines for word in _VOLUME.findall(line)} - {"PATH", "DIR"},
         secrets={name for line in lines for name in re.findall(r"not set: add `--secret (\w+)`", line)},
-        ports={int(port) for line in others for port in re.findall(r"--network ([0-9]{1,5})\b", line)},
+        ports={int(port) for port in re.findall(r"\b[0-9]{1,5}\b", ",".join(ports))},
+        variables={OFFLINE_VARIABLE: "0"} if any(ONLINE in line for line in lines) else {},
     )
 
 

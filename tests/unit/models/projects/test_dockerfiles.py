@@ -19,7 +19,7 @@ from idunno.cli.common.running import run
 from idunno.client.deploy.dry_run import dry_run
 from idunno.client.deploy.hint import HINTS, Hint
 from idunno.client.deploy.request import DeployRequest
-from idunno.features.refusals.client import container_options
+from idunno.features.refusals.client import stored_options
 from idunno.models.builds.build import plan_build
 from idunno.models.dockerfiles.layers import LAYERS_MAX, data_layers
 from idunno.models.dockerfiles.writing import WrittenDockerfile, write_dockerfile
@@ -326,7 +326,7 @@ def test_the_suggestion_keeps_the_options_that_apply() -> None:
 )
 def test_the_command_for_a_stored_version_serves_the_same_app(files: Files, web: str, expected: str) -> None:
     stored = contents(find({**APP, **files}, web=web))
-    options = container_options("churn", launch_in(stored[ENTRY]), NO_ACCESS, stored)
+    options = stored_options("churn", launch_in(stored[ENTRY]), NO_ACCESS, stored, in_container=True)
     assert expected in plan_build(Path(), options, lambda name, path: "").text
 
 

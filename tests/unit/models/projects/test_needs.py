@@ -10,6 +10,7 @@ from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.needs.code import Code
 from idunno.models.needs.downloads import downloads_of
 from idunno.models.needs.kept_files import kept_paths
@@ -17,17 +18,20 @@ from idunno.models.projects.folder import Folder
 from idunno.models.runs.options import ProjectOptions
 from tests.containers.engine import write_files
 from tests.unit.models.projects.finding import PREDICT, _in_a_project  # noqa: F401
-from tests.unit.models.projects.test_dockerfiles import APP, FASTAPI, FLASK, GRADIO, IMAGE, OWN, write
+from tests.unit.models.projects.test_dockerfiles import FASTAPI, FLASK, GRADIO, IMAGE, OWN, write
 
 LOADS = "from transformers import pipeline\ndef load(*_): return pipeline('ner', model='org/ner')\n"
 STORES = "import chromadb\ndb = chromadb.PersistentClient(path='./index')\ndef put(x): db.get_collection('a').add(x)\n"
 READS = "import pytesseract\ndef read(x): return pytesseract.image_to_string(x, lang='eng+chi_sim')\n"
 INSERTS = "import sqlite3, os\ndef put(): sqlite3.connect({}).execute('INSERT INTO t VALUES (1)')"
+APP = {"requirements.txt": "flask\ntorch"}
 DEPLOY = "idunno deploy rag ."
 
 
 def code_of(source, others=()):
-    return Code.in_folder(Folder(write_files(Path(), {"app.py": source, **dict.fromkeys(others, "")})), (), {"SIZE": "tiny"})
+    return Code.in_folder(
+        Folder(write_files(Path(), {"app.py": source, **dict.fromkeys(others, "")})), (), {"SIZE": "tiny"}
+    )
 
 
 @pytest.mark.parametrize(
@@ -46,6 +50,15 @@ def code_of(source, others=()):
         ("from torchvision import models", "models.vgg(pretrained=False)", []),
         ("from x import A", "A.from_pretrained('saved'); A.from_pretrained('./absent')", []),
         ("from x import A", "A.from_pretrained('o/m', local_files_only=True)", []),
+        ("import clip", "clip.load(os.getenv('SIZE', 'large'))", ["clip.load('tiny')"]),
+        ("import clip", "class S(BaseSettings): size: str = 'large'\nclip.load(S().size)", ["clip.load('tiny')"]),
+        ("import clip", "p.add_argument('--my-size', default='a')\nclip.load(args.my_size)", ["clip.load('a')"]),
+        ("import clip", "def load(n): clip.load(n)\nload(st.selectbox('Which', ['a']))", ["clip.load('a')"]),
+        ("import clip", "def f(x, n): clip.load(n)\nb.click(f, ['text', gr.Radio(['a'])])", ["clip.load('a')"]),
+        ("import clip", "def f(n): clip.load(n)\ngr.Interface(f, 'text')", [""]),
+        ("import clip", "type X = int\ndef f[T](d: T): return f'{d['k']}', clip.load('a')", ["clip.load('a')"]),
+        ("import nltk", "nltk.corpus.stopwords.words()", ["nltk.download('stopwords')"]),
+        ("from torchvision import models", "models.vgg(True)", ["models.vgg(True)"]),
         ("from sklearn import pipeline", "pipeline('ner')", []),
     ],
 )
@@ -63,6 +76,10 @@ def test_downloads_are_found_and_can_be_repeated(imports, source, repeated):
         (INSERTS.format("'app.db'"), ["app.db"]),
         (INSERTS.format("os.path.join(os.path.dirname(__file__), 'data', 'a.db')"), ["data/"]),
         (INSERTS.format("'models/a.db'"), ["models/a.db"]),
+        (INSERTS.format("'a.db'") + "\ndef setup(): put()\nsetup()", []),
+        (INSERTS.format("'a.db'") + "\nbutton.click(put)", ["a.db"]),
+        (INSERTS.format("'a.db'") + "\ndef make():\n @app.post('/')\n def add(): put()\nmake()", ["a.db"]),
+        (STORES.replace("./index", "data/index") + "shutil.rmtree('data/index')", ["data/"]),
         (INSERTS.format("':memory:'"), []),
         (INSERTS.format("'/tmp/a.db'"), []),
         (INSERTS.format("'a.db'").replace("INSERT INTO", "SELECT"), []),
@@ -106,6 +123,28 @@ def test_one_message_has_all_and_its_command_lacks_nothing(server):
             ["--fetch --secret GROQ_API_KEY --network 443"],
         ),
         ({"app.py": f"{FLASK}{LOADS}import requests\ndef get(url): requests.get(url)"}, ["--fetch"]),
+        (
+            {"app.py": f"{FLASK}{LOADS}import openai\nopenai.OpenAI()"},
+            ["--fetch --secret OPENAI_API_KEY --network 443"],
+        ),
+        ({"app.py": f"{FLASK}{LOADS}import ollama\nollama.chat()"}, ["--fetch --network 11434"]),
+        (
+            {"app.py": f"{FLASK}{LOADS}huggingface_hub.InferenceClient()"},
+            ["--env HF_HUB_OFFLINE=0 --fetch --network 443"],
+        ),
+        ({"app.py": f"{FLASK}import spacy\nspacy.load('en_core_web_sm')"}, ["--container"]),
+        ({"app.py": FLASK + LOADS.replace("org/ner", "org/opus-mt-en-de")}, ["--container --fetch"]),
+        (
+            {
+                "menu.py": "import streamlit as st\nst.navigation([st.Page('a.py')])",
+                "a.py": "import streamlit as st, b\nst.title()",
+                "b.py": LOADS,
+            },
+            ["--container --fetch"],
+        ),
+        ({"app.py": f"{FLASK}{STORES}shutil.rmtree('index')"}, []),
+        ({"app.py": FLASK + STORES, "index/style.css": ""}, []),
+        ({"app.py": FLASK + INSERTS.format("'a,b.db'")}, []),
         ({"model.py": LOADS + PREDICT}, ["--fetch"]),
         ({"app.py": FLASK, "train.py": LOADS + READS}, []),
         ({"a.py": FLASK + LOADS, "b.py": FLASK + READS}, ["--web a:app --fetch", "--web b:app --container"]),
@@ -126,7 +165,7 @@ def test_one_message_has_all_and_its_command_lacks_nothing(server):
     ],
 )
 def test_each_printed_command_is_whole(files, flags):
-    assert printed(files | {"requirements.txt": "flask"}) == [f"{DEPLOY} {one}" for one in flags]
+    assert printed(files | {"requirements.txt": "flask\ntorch"}) == [f"{DEPLOY} {one}" for one in flags]
 
 
 def test_the_deployer_can_decline():
@@ -148,3 +187,67 @@ def test_an_image_gets_what_the_code_and_the_readme_name():
     words = set(write({"app.py": GRADIO + speech + READS, "README.md": readme}).text.replace(";", " ").split())
     assert {"ffmpeg", "tesseract-ocr-chi-sim", "jiwer==3.0", "torch"} <= words
     assert not {"gone.txt", "rest"} & words
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "model"),
+    [
+        ("c.yaml", "model: {name: a}\napp: {name: b}", "a"),
+        ("c.json", '{"model": {"name": "a"}}', "a"),
+        ("c.toml", "model.name = 'a'", "a"),
+        ("c.ini", "[model]\nname = a", "a"),
+        ("c.yaml", "&x [*x, *x]", "a model for clip.load"),
+        ("c.yaml", "{", "a model for clip.load"),
+    ],
+)
+def test_a_configuration_file_may_name_the_model(name, text, model):
+    write_files(Path(), {name: text})
+    code = code_of(f"import clip\nc = read('{name}')\nclip.load(c['model'].get('name'))", ["labels.pkl"])
+    assert [one.what for one in downloads_of(code)] == [model]
+
+
+@pytest.mark.parametrize(
+    ("files", "line"),
+    [
+        ({"app.py": f"{FLASK}import spacy\nspacy.load('de_core_news_sm')"}, "spacy download de_core_news_sm"),
+        ({"app.py": f"{FLASK}from langchain.vectorstores import FAISS\nFAISS.from_texts()"}, "faiss-cpu"),
+        ({"app.py": f"{FASTAPI}@app.websocket('/')\ndef talk(): ..."}, "websockets"),
+        ({"ui.py": "import gradio\nclass UI:\n def go(s): s.launch()", "run.py": "import ui\nui.UI().go()"}, "run.py"),
+    ],
+)
+def test_an_image_gets_what_no_import_shows(files, line):
+    assert line in write(files).text
+
+
+def test_an_absolute_volume_needs_a_container():
+    files = APP | {"app.py": FLASK + INSERTS.format("'/data/a.db'")}
+    assert printed(files) == ["idunno config rag --volume /data/a.db", f"{DEPLOY} --container"]
+
+
+def test_replicas_get_the_warning_but_no_volume():
+    write_files(Path(), APP | {"app.py": FLASK + STORES})
+    plan = dry_run(DeployRequest("rag", ".", counts=WorkerCounts(2)), ".")
+    assert "index/ ends with its process" in plan.warnings[0]
+    assert not plan.hint
+
+
+def test_streamlit_is_warned_of_its_missing_secrets():
+    write_files(Path(), {"app.py": "import streamlit as st\nst.write(st.secrets['A'])"})
+    assert "secrets.toml" in dry_run(DeployRequest("rag", ".", project=ProjectOptions(container=True)), ".").warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("files", "failure", "flags"),
+    [
+        ({"Dockerfile": IMAGE}, "FileNotFoundError: /app/labels.txt", ["--container"]),
+        ({"Dockerfile": IMAGE}, "NameError: x", []),
+        ({}, "FileNotFoundError: /app/labels.txt", []),
+        ({}, "add `--fetch`\ndeploy it with `--network 443,5432`", ["--fetch --network 443 --network 5432"]),
+    ],
+)
+def test_a_failure_leads_to_the_command_that_ends_it(files, failure, flags):
+    request = DeployRequest("rag", str(write_files(Path(), APP | files | {"app.py": FLASK})))
+    hint, error = Hint(request), ModelFailed(failure)
+    hint.read(find_local_files(".", request))
+    hint.add_to(error)
+    assert commands_in(str(error)) == [f"{DEPLOY} {one}" for one in flags]
