@@ -18,7 +18,7 @@ from typing import Final
 from idunno.base.errors import DeadlineExceeded, InvalidArgument, Unavailable
 from idunno.client.connection.package_cache import locked_cache
 from idunno.client.sync import Cluster, connect
-from idunno.sdfs.core.environment_names import PACKAGE_CACHE
+from idunno.sdfs.core.environment_names import PACKAGE_CACHE, TRIAL_HTTP
 
 NODES_MAX: Final = 16
 START_S: Final = 120.0
@@ -69,12 +69,12 @@ def local_cluster(nodes: int = 1, *, timeout_s: float | None = None) -> Temporar
 
 
 @contextmanager
-def trial_node() -> Iterator[Path]:
+def trial_node(*, serves_http: bool = False) -> Iterator[Path]:
     """The directory of a temporary node whose packages stay installed for the next one."""
     with ExitStack() as cleanup:
         cache = str(locked_cache(cleanup))
         # The node moves packages from its directory into the cache, so both must be on one disk.
-        yield _start(1, cleanup, {PACKAGE_CACHE: cache, "TMPDIR": cache})
+        yield _start(1, cleanup, {PACKAGE_CACHE: cache, "TMPDIR": cache, TRIAL_HTTP: "1" if serves_http else ""})
 
 
 def _stop(keeper: subprocess.Popen[bytes]) -> None:

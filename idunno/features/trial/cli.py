@@ -57,7 +57,8 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
         raise usage(f"a temporary node has no secrets: set the environment variable {unset[0]}")
 
     warnings: set[str] = set()
-    page = ""
+    has_container = bool(options["container"]) or path.startswith("image:")
+    may_serve, page = has_container and not data and can_ask(), ""
 
     def show(text: str) -> None:
         """A refusal comes both from the log and from the deploy."""
@@ -77,7 +78,7 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
         info = await cluster.deploy(NAME, path, api=api, told=tell, **options)
         if not data:
             page = await page_note(cluster, NAME, info.version)
-            if page and can_ask():
+            if page and may_serve:
                 note(f"{page} (Ctrl-C ends it)")
                 await asyncio.Event().wait()
             return []
@@ -86,7 +87,7 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
             note(found.note)
         return found.outputs
 
-    with trial_node() as directory:
+    with trial_node(serves_http=may_serve) as directory:
         try:
             outputs = work(lambda cluster: _with_log(cluster, answer(cluster), show), str(directory))
         except IdunnoError as error:

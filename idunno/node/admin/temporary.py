@@ -31,7 +31,7 @@ from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
 from idunno.sandbox.containers.podman import remove_all
 from idunno.sandbox.host import folders
-from idunno.sdfs.core.environment_names import PACKAGE_CACHE
+from idunno.sdfs.core.environment_names import PACKAGE_CACHE, TRIAL_HTTP
 
 POLL_S: Final = 0.1
 STARTS_MAX: Final = 3
@@ -89,7 +89,7 @@ def _configs(count: int) -> list[NodeConfig]:
             NodeConfig(
                 name=f"n{at + 1}",
                 listen=free_address(),
-                http="off" if is_trial else f"{free_address()}+",
+                http="off" if is_trial and not os.environ.get(TRIAL_HTTP) else f"{free_address()}+",
                 model_network="trusted" if is_trial else "granted",  # its user has no node.toml to edit
                 cores=cores,
                 warm_runner=is_warm,

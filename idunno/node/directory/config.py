@@ -146,7 +146,7 @@ class NodeConfig:
     gateway_port: int = 0
     """The TCP port, on the host of `listen`, at which other nodes' gateways connect to this one. 0
     means any free port. If it is blocked, requests are relayed through the nodes, which is
-    slower."""
+    slower, and WebSockets and large uploads work only at their app's node."""
     models: str = ""
     """A directory that the node watches: it deploys the models in it, including those added later.
     A relative path is relative to the node's directory."""

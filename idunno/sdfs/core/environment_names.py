@@ -16,6 +16,8 @@ from idunno.models import requirements
 ENVIRONMENTS: Final = f"{SYSTEM}environments/"
 WHEEL_LISTS: Final = "lists.json"
 """In the folder of each."""
+TRIAL_HTTP: Final = "IDUNNO_TRIAL_HTTP"
+"""Not empty if the node of `idunno try` serves HTTP, for a page."""
 PACKAGE_CACHE: Final = "IDUNNO_PACKAGE_CACHE"
 """The variable with the folder in which the node of `idunno try` keeps packages beyond its end."""
 
