@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Final
 
 from idunno.base.text import one_line
@@ -18,6 +19,13 @@ def append(folder: str, refusal: str) -> None:
     descriptor = os.open(os.path.join(folder, FILE), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     with open(descriptor, "w", encoding="utf-8") as file:
         file.write(f"{refusal}\n")
+
+
+def warn(folder: str, text: str) -> None:
+    """Show it with the refusals, and in the model's log."""
+    with suppress(OSError):  # the disk is full
+        append(folder, text)
+    os.write(2, f"warning: {text}\n".encode())
 
 
 def read(folder: str) -> list[str]:

@@ -65,7 +65,11 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             return text, text
         config = await config_of(cluster, found.model)
         settings = (await cluster.config(found.model)).settings if config else []
-        found = msgspec.structs.replace(found, differences=tuple(unsupplied(found.differences, config)))
+        found = msgspec.structs.replace(
+            found,
+            differences=tuple(unsupplied(found.differences, config, found.model)),
+            warnings=tuple(unsupplied(found.warnings, config, found.model)),
+        )
         urls = await web_urls(cluster, found.model, found.kind)
         may_differ = found.in_place or found.execution.startswith(COMPILED)
         by_worker = (await cluster.status()).mismatched if may_differ else {}

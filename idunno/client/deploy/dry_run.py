@@ -193,7 +193,7 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
     choice = replicas.choice_for(spec)
 
     files = {file.name: file.size for file in found.files}
-    notes, warnings = list(found.notes), [*found.other_pythons, *unsupplied(found.warnings, spec.config)]
+    notes, warnings = list(found.notes), [*found.other_pythons, *unsupplied(found.warnings, spec.config, model)]
     if spec.config:
         notes.append(settings_note(model, spec))
     if choice.note:

@@ -17,6 +17,7 @@ class VersionReport(msgspec.Struct, frozen=True):
     refusals: list[str] = []  # as sentences
     changed: list[str] = []  # files of running processes
     discarded: list[str] = []  # files of processes that have ended
+    to_keep: list[str] = []  # the paths for a volume that would keep both
 
 
 class SandboxReport(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from idunno.client.connection.base import Base
 from idunno.client.serving.stored import serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.changed_files import REMEDY, listed
+from idunno.models.hosted.changed_files import how_to_keep, listed
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
 from idunno.models.runs.options import ProjectOptions
@@ -43,7 +43,7 @@ async def warn_of_changed_files(client: Base, model: str, warn: Callable[[str], 
     """Call it before the model's processes are replaced."""
     for report in (await _report(client, model)).versions:
         if report.changed:
-            warn(f"warning: {_changed(report)}")
+            warn(f"warning: {_changed(model, report)}")
 
 
 async def sandbox_warnings(client: Base, model: str, version: int) -> list[str]:
@@ -59,11 +59,12 @@ async def sandbox_warnings(client: Base, model: str, version: int) -> list[str]:
         elif report.version > version:
             warnings += [f"in version {report.version}, {refusal}" for refusal in report.refusals]
         if report.changed:
-            warnings.append(_changed(report))
+            warnings.append(_changed(model, report))
         if report.discarded:
             files = listed(report.discarded)
             warnings.append(
-                f"a process of version {report.version} has ended, and its changes to {files} were discarded"
+                f"a process of version {report.version} has ended, and its changes to {files} were discarded: "
+                + how_to_keep(model, report.to_keep)
             )
     if found.silent:
         warnings.append(f"refusals and changed files on {', '.join(found.silent)} are not known: see `idunno members`")
@@ -130,10 +131,10 @@ def _app_by_file(launch: Launch, files: Collection[str]) -> str:
     return f"{file}:{expression}" if expression else file
 
 
-def _changed(report: VersionReport) -> str:
+def _changed(model: str, report: VersionReport) -> str:
     return (
         f"version {report.version} has changed {listed(report.changed)}; that is discarded when its process ends, "
-        f"as at a deploy or restart: {REMEDY}"
+        f"as at a deploy or restart: {how_to_keep(model, report.to_keep)}"
     )
 
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.features.refusals.api import VersionReport
+from idunno.models.hosted.changed_files import is_within
 
 ENTRIES_MAX: Final = 16
 VERSIONS_MAX: Final = 256
@@ -22,8 +25,16 @@ def merged(reports: Iterable[VersionReport]) -> list[VersionReport]:
             _distinct(before.refusals + report.refusals),
             _distinct(before.changed + report.changed),
             _distinct(before.discarded + report.discarded),
+            _distinct(before.to_keep + report.to_keep),
         )
     return [by_version[version] for version in sorted(by_version)]
+
+
+def with_volume(report: VersionReport, volumes: Sequence[str]) -> VersionReport:
+    """Without the advice that these paths follow, and the losses that they have ended."""
+    lacking = [path for path in report.to_keep if not is_within(path, volumes)]
+    is_remedied = bool(report.to_keep) and not lacking
+    return replace(report, to_keep=lacking, discarded=[] if is_remedied else report.discarded)
 
 
 def _distinct(entries: list[str]) -> list[str]:

@@ -9,7 +9,7 @@ from typing import Final
 
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
-from idunno.features.refusals.core import History, merged
+from idunno.features.refusals.core import History, merged, with_volume
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, Method, Role, left_s
@@ -27,13 +27,13 @@ class RefusalService:
         node.server.register(SANDBOX_REPORT, self._gather)
 
     def _on_discard(self, folder: OwnFolder, found: Findings) -> None:
-        self._history.add(folder.model, VersionReport(folder.version, found.refusals, discarded=found.changed))
+        self._history.add(folder.model, VersionReport(folder.version, found.refusals, [], found.changed, found.to_keep))
 
     async def _own_report(self, call: Call[ByModel]) -> SandboxReport:
         running = []
         for folder in self._node.channels.folders.of(call.request.model):
             found = await folder.inspect()
-            running.append(VersionReport(folder.version, found.refusals, changed=found.changed))
+            running.append(VersionReport(folder.version, found.refusals, found.changed, [], found.to_keep))
         return SandboxReport(merged(running + self._history.of(call.request.model)))
 
     async def _gather(self, call: Call[ByModel]) -> SandboxReport:
@@ -47,4 +47,5 @@ class RefusalService:
         sent, errors = await self._node.call_all(names, OWN_REPORT, call.request, timeout_s=ASK_S)
         reports = [report for one in sent.values() for report in one.versions if report.version in kept]
         silent = [names[worker.node] for worker in serving.workers if worker.node in errors]
-        return SandboxReport(merged(reports), sorted(silent))
+        volumes = machine.configs.of(model).volumes
+        return SandboxReport([with_volume(report, volumes) for report in merged(reports)], sorted(silent))

@@ -19,6 +19,7 @@ from idunno.models.starts import servers
 from idunno.models.starts.recipes import Recipe
 from idunno.models.starts.shell import Words, assignments, expanded, lines_of
 from idunno.models.starts.steps import Shell, Step
+from idunno.models.starts.volumes import unmounted
 
 _NEEDS_SHELL: Final = re.compile(r"[$`|&;<>*?~#\n]|^\s*(\w+=|\(|exec\s)")
 _KEEPS_SESSIONS: Final = ("streamlit", "gradio")
@@ -119,9 +120,13 @@ class ContainerStart:
     def _of_image(self) -> Iterator[str]:
         source, check = self._recipe.source, self._config.healthcheck or {}
         for volume in self._config.volumes or ():
-            yield _unmounted(source, volume)
+            yield self._unmounted(source, volume)
         if check.get("Test") not in (None, [], ["NONE"]):
             yield f"{source}: HEALTHCHECK is not run: set a health path with `idunno config NAME --health PATH`"
+
+    def _unmounted(self, source: str, volume: str) -> str:
+        files = self._build.project.folder.files if self._build else ()
+        return unmounted(source, volume, self._config.working_dir or "/", files, in_container=True)
 
     def _of_service(self, supplied: Collection[str]) -> Iterator[str]:
         if (service := self._service) is None:
@@ -134,7 +139,7 @@ class ContainerStart:
             yield f"{source}: the variables in {file} are not set: add `--env-file`"
         if service.workdir not in ("/", self._recipe.workdir):
             yield f"{source}: the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
-        yield from (_unmounted(source, volume) for volume in service.volumes)
+        yield from (self._unmounted(source, volume) for volume in service.volumes)
         yield from (f"{source}: the service {name} is not started" for name in service.companions)
 
 
@@ -152,7 +157,3 @@ def expected_config(build: Build | None) -> RunConfig:
         working_dir=recipe.workdir,
         healthcheck={"Test": ["CMD"]} if has_check else None,
     )
-
-
-def _unmounted(source: str, volume: str) -> str:
-    return f"{source}: the volume {volume} is not mounted, and what the app writes ends with its process"

@@ -29,6 +29,7 @@ from idunno.models.projects.folder import Folder, joined, parents
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts import programs
 from idunno.models.starts.credentials import is_credential, redacted
+from idunno.models.starts.volumes import unmounted
 
 NAMED_MAX: Final = 50
 """Of the files and folders of code that are copied by name."""
@@ -205,7 +206,7 @@ def _differences(project: Project, serving: Serving) -> Iterator[str]:
     for companion in recipe.companions:
         yield f"{recipe.source}: `{redacted(companion)}` is not started"
     for volume in recipe.volumes:
-        yield f"{recipe.source}: the volume {volume} is not mounted, and what the app writes ends with its process"
+        yield unmounted(recipe.source, volume, recipe.workdir, folder.files, in_container=True)
     for file in () if project.options.env_file else recipe.env_files:
         yield f"{recipe.source}: the variables in {file} are not set: add `--env-file`"
     for other in recipes_in(folder):

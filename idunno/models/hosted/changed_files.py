@@ -1,12 +1,17 @@
-"""Which of the files that a model writes are a loss when its process ends."""
+"""Which of the files that a model writes are a loss when its process ends, and what keeps them."""
 
 from __future__ import annotations
 
+import posixpath
 import re
-from collections.abc import Sequence
+import shlex
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path, PurePosixPath
 from typing import Final
 
-REMEDY: Final = "keep lasting data in a database"
+from idunno.base.errors import InvalidArgument
+from idunno.models.hosted.volumes import check_volume
+
 NAMES_SHOWN: Final = 5
 _FOLDERS: Final = re.compile(
     r"(.*[._-])?(logs?|caches?)|__pycache__|te?mp|tmp\w{8}|\.?matplotlib.*|torchinductor_.*|hsperfdata_.*|joblib"
@@ -19,6 +24,9 @@ _FILES: Final = re.compile(
     r"|(.*[._-])?(caches?(\.[\w-]+)?|logs?(\.(txt|jsonl))?)"
 )
 """A table such as audit_log.db or log.csv counts as data."""
+_GENERATED: Final = re.compile(r"[\d_-]+|.*[\da-f]{8}.*")
+"""The name of a folder for one day, session or collection."""
+_SYSTEM_FOLDERS: Final = ("/etc", "/opt", "/home", "/var/lib", "/usr/local")
 
 
 def is_data(path: str) -> bool:
@@ -30,3 +38,52 @@ def is_data(path: str) -> bool:
 def listed(files: Sequence[str]) -> str:
     shown = ", ".join(files[:NAMES_SHOWN])
     return f"{shown} and more files" if len(files) > NAMES_SHOWN else shown
+
+
+def path_to_keep(file: str, working: str, home: str, has_code: Callable[[str], bool]) -> str:
+    """The path for a volume that keeps the file, and the others that the app writes beside it. All
+    arguments are absolute, as is the folder that `has_code` gets."""
+    path = PurePosixPath(file)
+    too_wide = {parent for one in (working, home, *_SYSTEM_FOLDERS) for parent in PurePosixPath(one, "file").parents}
+    generated = [one for one in path.parents if one not in too_wide and _GENERATED.fullmatch(one.name)]
+    folder = (generated[-1] if generated else path).parent
+    if folder not in too_wide and not has_code(str(folder)):
+        path = folder
+    if working != "/" and path.is_relative_to(working):
+        return str(path.relative_to(working))
+    return f"~/{path.relative_to(home)}" if home != "/" and path.is_relative_to(home) else str(path)
+
+
+def has_sources(folder: str) -> bool:
+    try:
+        return any(path.suffix in (".py", ".R", ".html", ".css") for path in Path(folder).iterdir())
+    except OSError:  # the app has removed it
+        return False
+
+
+def is_within(path: str, volumes: Iterable[str]) -> bool:
+    """Whether one of a volume's paths has this one. `/app/data` is taken to be `data`."""
+    places = [str(one) for one in (PurePosixPath(path), *PurePosixPath(path).parents)]
+    return any(
+        one == place or (one.startswith("/") and one.endswith(f"/{place}"))
+        for one in map(posixpath.normpath, volumes)
+        for place in places
+    )
+
+
+def how_to_keep(model: str, paths: Iterable[str]) -> str:
+    """The remedy, with its command."""
+    chosen: list[str] = []
+    for path in sorted(filter(_is_valid, paths)):  # a folder comes before its files
+        if not is_within(path, chosen):
+            chosen.append(path)
+    flags = " ".join(f"--volume {shlex.quote(path)}" for path in chosen or ["PATH"])
+    return f"`idunno config {model} {flags}` keeps what it writes from then on"
+
+
+def _is_valid(path: str) -> bool:
+    try:
+        check_volume([path], 0)
+    except InvalidArgument:
+        return False
+    return True

@@ -23,6 +23,7 @@ from idunno.models.starts import programs
 from idunno.models.starts.credentials import is_credential, redacted
 from idunno.models.starts.recipes import Recipe
 from idunno.models.starts.shell import Words, lines_of
+from idunno.models.starts.volumes import unmounted
 
 DIFFERENCES_MAX: Final = 50
 _OF_THE_IMAGE: Final = re.compile(
@@ -78,6 +79,7 @@ def differences(declared: Declarations, modules: Sequence[str], given: Given) ->
         *_of_other_commands(declared),
         *_of_variables(declared, modules, given),
         *(one for recipe in declared.recipes for one in _of_recipe(folder, recipe, given)),
+        *_of_volumes(declared),
         *_of_other_files(declared),
         *(one for name in modules for one in _of_code(name, folder.text(name), declared.choice, given)),
     ]
@@ -153,12 +155,17 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Differe
         if "://" in origin or _is_renamed(folder, recipe, origin, target):
             fate = "is not applied: put it into the project, where the app looks for it"
             yield _quoting(folder, source, ["ADD" if "://" in origin else "COPY", origin, target], fate)
-    for volume in recipe.volumes:
-        yield _plain(f"{source}: the volume {volume} is not mounted, and what the app writes ends with its process")
     for file in () if given.has_env_file else recipe.env_files:
         yield _plain(f"{source}: the variables in {file} are not set: add `--env-file`")
     for companion in recipe.companions:
         yield _quoting(folder, source, companion.split(), "is not started")
+
+
+def _of_volumes(declared: Declarations) -> Iterator[Difference]:
+    for recipe in declared.recipes:
+        workdir = next((one.workdir for one in (recipe, *declared.recipes) if one.workdir != "/"), "/")
+        for volume in recipe.volumes:
+            yield _plain(unmounted(recipe.source, volume, workdir, declared.folder.files, in_container=False))
 
 
 def _is_renamed(folder: Folder, recipe: Recipe, origin: str, target: str) -> bool:

@@ -36,6 +36,7 @@ _SIGNS: Final = {
     r"|it seems to start the app|idunno needs real threads|reloader does not run",
     PROGRAMS: r"the sandbox refused (to start the program|the program|a child process)|sandbox starts no programs",
     WEBSOCKETS: r"is not served: .*WebSocket",
+    "its volume's path": r"only a container can (keep a path|have the absolute volume path)",
     IMPORTED: r"No module named '",
     "volumes outside its project": r"what it writes to .*: only a container can keep",
     IMPLIED: r"which its list of packages lacks$",

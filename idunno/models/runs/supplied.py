@@ -1,4 +1,4 @@
-"""Which of a project's variables the settings of its name supply."""
+"""Which of a project's variables and volumes the settings of its name supply."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.runs.remedies import options_in
 
 ENV_FILE_BYTES_MAX: Final = 1024 * 1024
 _ASSIGNMENT: Final = re.compile(r"(?m)^[^\w#\n]*+(?:export )?([\w.-]+)[ \t]*=")
@@ -17,15 +19,18 @@ _LACKS_VARIABLE: Final = re.compile(r": the variable (\S+) is not set|add --env 
 _LACKS_ENV_FILE: Final = ": add `--env-file`"
 
 
-def unsupplied(differences: Iterable[str], config: ModelConfig) -> list[str]:
-    """The differences that remain with these settings."""
-    return [line for line in differences if not _is_supplied(line, config)]
+def unsupplied(differences: Iterable[str], config: ModelConfig, model: str = "NAME") -> list[str]:
+    """The differences that remain with these settings, with the model's name in their commands."""
+    remaining = (line for line in differences if not _is_supplied(line, config))
+    return [line.replace("`idunno config NAME --volume", f"`idunno config {model} --volume") for line in remaining]
 
 
 def _is_supplied(difference: str, config: ModelConfig) -> bool:
     if match := _LACKS_VARIABLE.search(difference):
         name = match[1] or match[2]
         return name in config.env or name in config.secrets
+    if paths := options_in([difference]).volumes:
+        return all(is_within(path, config.volumes) for path in paths)
     if ": HEALTHCHECK is not run" in difference:
         return bool(config.health)
     # As with the flag, any secrets count: the declared file is often not in the project.

@@ -22,6 +22,7 @@ from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.batching import Mode, Reason
+from idunno.models.hosted.changed_files import has_sources, how_to_keep, path_to_keep
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, TensorSpec, takes_frame, takes_raw
@@ -38,6 +39,7 @@ from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.signatures.endpoints import with_endpoints
 from idunno.runner.signatures.example import example_of
 from idunno.runner.signatures.path_words import path_words
+from idunno.sandbox.volumes.layout import FILES, VOLUMES
 
 
 def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature:
@@ -75,11 +77,18 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
 def _with_databases(signature: Signature, folder: Path) -> Signature:
     """Warns of SQLite files, since code that writes into one expects the rows to last."""
     files = folder.rglob("*") if folder.name == WORKING_FOLDER else ()
-    names = sorted(path.name for path in files if path.suffix in (".db", ".sqlite", ".sqlite3"))
+    databases = [path for path in files if path.suffix in (".db", ".sqlite", ".sqlite3") and not _is_kept(path)]
+    names = sorted(path.name for path in databases)
     if not names:
         return signature
     warning = f"each process has its own {some_of(names)}, and what it writes there is lost when it ends"
-    return replace(signature, warnings=(*signature.warnings, warning))
+    paths = [path_to_keep(str(path), str(Path.cwd()), str(folder.parent), has_sources) for path in databases]
+    return replace(signature, warnings=(*signature.warnings, f"{warning}: {how_to_keep('NAME', paths)}"))
+
+
+def _is_kept(path: Path) -> bool:
+    """A large file of the project is a link too, but not into a volume."""
+    return any(folder.match(f"{VOLUMES}/*/{FILES}") for folder in path.resolve().parents)
 
 
 def _with_effects(signature: Signature) -> Signature:

@@ -7,7 +7,7 @@ import struct
 from typing import Final, NamedTuple
 
 _SUMS: Final = struct.Struct("dqqq")
-_CHANGE: Final = struct.Struct("q200s")
+_CHANGE: Final = struct.Struct("q200s201s")
 CHANGES_MAX: Final = 16
 
 
@@ -25,6 +25,7 @@ class Change(NamedTuple):
 
     time_ns: int
     path: str
+    to_keep: str = ""  # the path for a volume
 
 
 class UsageFile:
@@ -40,13 +41,13 @@ class UsageFile:
         return Usage(*_SUMS.unpack(self._read(_SUMS.size, 0)))
 
     def write_changes(self, changes: list[Change]) -> None:
-        content = b"".join(_CHANGE.pack(time_ns, os.fsencode(path)) for time_ns, path in changes)
+        content = b"".join(_CHANGE.pack(time_ns, *map(os.fsencode, paths)) for time_ns, *paths in changes)
         os.pwrite(self.descriptor, content.ljust(CHANGES_MAX * _CHANGE.size, b"\0"), _SUMS.size)
 
     def read_changes(self) -> list[Change]:
         """The latest ones, without logs and caches."""
         rows = _CHANGE.iter_unpack(self._read(CHANGES_MAX * _CHANGE.size, _SUMS.size))
-        return [Change(time_ns, path.rstrip(b"\0").decode(errors="replace")) for time_ns, path in rows if time_ns]
+        return [Change(time_ns, *map(_text, paths)) for time_ns, *paths in rows if time_ns]
 
     def close(self) -> None:
         descriptor, self.descriptor = self.descriptor, -1
@@ -55,3 +56,7 @@ class UsageFile:
     def _read(self, size: int, offset: int) -> bytes:
         content = os.pread(self.descriptor, size, offset) if self.descriptor >= 0 else b""
         return content.ljust(size, b"\0")
+
+
+def _text(field: bytes) -> str:
+    return field.rstrip(b"\0").decode(errors="replace")

@@ -6,12 +6,13 @@ import heapq
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, TypeVar
 
-from idunno.models.hosted.changed_files import is_data
+from idunno.models.hosted.changed_files import has_sources, is_data, path_to_keep
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
 from idunno.sandbox.containers.stopping import ENDED
@@ -44,9 +45,11 @@ class Share(NamedTuple):
 
 class Meter:
     """The writer of a container's UsageFile. `first`: its process 1 in the enclosure's /proc.
-    `scratch`: the folder with its own layer."""
+    `scratch`: the folder with its own layer. `working`: its working directory. `kept`: the files
+    of its volume."""
 
-    def __init__(self, first: Path, scratch: str, file: UsageFile) -> None:
+    def __init__(self, first: Path, scratch: str, file: UsageFile, working: str, kept: Container[str]) -> None:
+        self._working, self._kept = os.path.normpath(working), kept
         self._first, self._processes, self._scratch, self._file = first, first.parent, Path(scratch), file
         self._segments = _open_segments(first)
         self._cpu_ticks = self._last_ticks = 0
@@ -120,10 +123,19 @@ class Meter:
         latest = [Change(0, "")] * CHANGES_MAX
         for path, found in self._written():
             stored += found.st_blocks * 512 + ENTRY_BYTES
-            if found.st_ctime_ns > latest[0].time_ns and _has_data(path, found):
+            if found.st_ctime_ns > latest[0].time_ns and _has_data(path, found) and path not in self._kept:
                 heapq.heapreplace(latest, Change(found.st_ctime_ns, path))
         self._stored_bytes = stored
-        self._file.write_changes(latest)
+        self._file.write_changes(list(self._with_paths_to_keep([one for one in latest if one.path])))
+
+    def _with_paths_to_keep(self, changes: list[Change]) -> Iterator[Change]:
+        @cache
+        def has_code(folder: str) -> bool:
+            is_home = folder == "/root" or os.path.dirname(folder) == "/home"
+            return is_home or has_sources(f"{self._first}/root{folder}")
+
+        for one in changes:
+            yield one._replace(to_keep=path_to_keep(one.path.removesuffix("-wal"), self._working, "/", has_code))
 
     def _written(self) -> Iterator[tuple[str, os.stat_result]]:
         """By their paths in the container. `fwalk` follows no link that replaces a folder."""

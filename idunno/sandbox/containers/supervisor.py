@@ -14,8 +14,10 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
+from idunno.ipc import refusals as refusals_file
 from idunno.sandbox.child.container import ContainerPlan, Start, Started, helper_command, send
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.containers import creation, stopping
@@ -44,7 +46,7 @@ class Supervisor:
         self._network = Network(enclosure.namespace("net"))
         self._last_output = b""
         self._image = creation.ImageSettings()
-        self._links: list[replaced_links.WatchedLink] = []
+        self._links: dict[str, replaced_links.WatchedLink] = {}
 
     def serve(self) -> None:
         """Returns when the runner has ended."""
@@ -66,14 +68,15 @@ class Supervisor:
         except OSError as error:
             send(self._link, Started(str(error)))
             return
-        meter = Meter(creation.first_process(self._enclosure), self._plan.scratch, UsageFile(self._plan.usage))
+        first, usage = creation.first_process(self._enclosure), UsageFile(self._plan.usage)
+        meter = Meter(first, self._plan.scratch, usage, self._image.working_directory, self._links)
         _begin(meter.watch_processes)
         _begin(meter.watch_files)
-        _begin(replaced_links.watch, self._links)
+        _begin(replaced_links.watch, list(self._links.values()))
         send(self._link, Started(relayed=relayed))
         output.join()
         status = creation.exit_status(self._enclosure)
-        for link in self._links:
+        for link in self._links.values():
             link.save_replacement()
         send(self._link, status)
 
@@ -98,7 +101,7 @@ class Supervisor:
             self._create_with_volume(options, start)
         else:
             enclosure.podman("create", *options, "--", self._plan.image)
-        creation.make_folders(enclosure, self._image.volumes)
+            creation.make_folders(enclosure, self._image.volumes)
         readable, writable = os.pipe()
         os.fchmod(writable, 0o622)  # servers open /dev/stdout, as any user
         # The app inherits this, as in the sandbox. Else its waking threads preempt those that work.
@@ -115,10 +118,12 @@ class Supervisor:
     def _create_with_volume(self, options: list[str], start: Start) -> None:
         from idunno.sandbox.containers.volume_mounts import VolumeMounts  # other containers need no tarfile
 
-        plan = self._plan
+        plan, warn = self._plan, partial(refusals_file.warn, self._plan.own)
         mounts = VolumeMounts(self._enclosure, VolumeMount(*plan.volume), plan.image, self._image, start.variables)
-        self._enclosure.podman("create", *options, *mounts.fill(start.command or self._image.command), "--", plan.image)
-        self._links = mounts.link()
+        options = [*options, *mounts.fill(start.command or self._image.command, warn)]
+        self._enclosure.podman("create", *options, "--", plan.image)
+        creation.make_folders(self._enclosure, [*mounts.lacking_folders, *self._image.volumes])
+        self._links = mounts.link(warn)
 
     def _copy_output(self, pipe: int) -> None:
         while data := os.read(pipe, CHUNK_BYTES):

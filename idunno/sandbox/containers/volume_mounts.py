@@ -18,7 +18,7 @@ from idunno.sandbox.containers import creation
 from idunno.sandbox.containers.enclosure import VOLUME, Enclosure
 from idunno.sandbox.volumes.layout import VolumeMount
 from idunno.sandbox.volumes.owners import Owner, give_to
-from idunno.sandbox.volumes.places import Places, code_refusal
+from idunno.sandbox.volumes.places import Places, Warn, code_refusal
 from idunno.sandbox.volumes.replaced_links import WatchedLink
 
 WHOLE: Final = "/.idunno-volume"
@@ -95,12 +95,13 @@ class VolumeMounts:
         self._working = self._image.resolved(settings.working_directory)
         self._home = self._image.resolved(variables.get("HOME") or settings.home or home or self._working)
         self._links: dict[PurePosixPath, Path] = {}
+        self.lacking_folders: list[str] = []  # above the mounts; Podman would give them to root
 
-    def fill(self, command: Sequence[str]) -> list[str]:
+    def fill(self, command: Sequence[str], warn: Warn) -> list[str]:
         """Returns the options of `podman create`."""
         give_to(self._top, self._owner, self._root_id)
         self._top.chmod(0o777)  # as for a new folder in places.py
-        places, code = Places(self._top, self._set_owner), self._code(" ".join(command))
+        places, code = Places(self._top, warn, self._set_owner), self._code(" ".join(command))
         options = []
         for target, path in sorted({self._target(path): path for path in self._paths}.items()):
             if target.parent == target or any(file.is_relative_to(target) for file in code):
@@ -109,15 +110,18 @@ class VolumeMounts:
             source = VOLUME / place.path.relative_to(self._top)
             if ":" in f"{source}{target}":
                 raise OSError(f"the volume path {path} leads to a name with a colon, which Podman cannot mount")
+            if not self._image.find(target.parent).exists():
+                self.lacking_folders.append(str(target.parent))
             if place.is_file:
                 self._links[target] = place.path
             else:
                 options.append(f"--volume={source}:{target}")
         return [*options, f"--volume={VOLUME}:{WHOLE}"] if self._links else options
 
-    def link(self) -> list[WatchedLink]:
+    def link(self, warn: Warn) -> dict[str, WatchedLink]:
+        """Returns the links by their paths in the container."""
         if not self._links:
-            return []
+            return {}
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w") as tar:
             for target, place in self._links.items():
@@ -126,7 +130,10 @@ class VolumeMounts:
                 tar.addfile(member)
         self._enclosure.podman("cp", "-", f"{creation.NAME}:/", given=archive.getvalue())
         files = self._files_of(creation.NAME)
-        return [WatchedLink(files.find(target.parent) / target.name, place) for target, place in self._links.items()]
+        return {
+            str(target): WatchedLink(files.find(target.parent) / target.name, place, warn)
+            for target, place in self._links.items()
+        }
 
     def _files_of(self, container: str) -> ImageFiles:
         return ImageFiles(self._enclosure.path(self._enclosure.podman("mount", container).strip()))

@@ -6,16 +6,17 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Sequence
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import Any
 
+from idunno.ipc import refusals
 from idunno.sandbox.volumes.places import Places, code_refusal, remove
 
 
 def link_paths(top: Path, paths: Sequence[str], working: Path, home: Path, code: Sequence[Path]) -> dict[Path, Path]:
     """Returns the target of each link. `code`: what no path may contain. Raises OSError."""
-    places = Places(top, follows=Path.exists)  # a project's large files are links
+    places = Places(top, partial(refusals.warn, str(home)), follows=Path.exists)  # a project's large files are links
     located = {_locate(path, places, working, home): path for path in paths}
     links: dict[Path, Path] = {}
     for link, path in sorted(located.items()):

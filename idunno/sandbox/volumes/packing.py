@@ -54,8 +54,8 @@ def unpack(source: BinaryIO, top: Path, root_id: int | None) -> None:
             _set_owner(path, entry, root_id)
         if entry.kind in (FILE, FOLDER):
             path.chmod(mode)
-        if entry.kind == FILE:
-            os.utime(path, ns=(entry.modified_ns, entry.modified_ns))
+        if entry.kind != FOLDER:
+            os.utime(path, ns=(entry.modified_ns, entry.modified_ns), follow_symlinks=False)
     trees.sync_tree(top)
 
 

@@ -7,6 +7,7 @@ a change of the setting, of the working directory, or to the sandbox.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import posixpath
@@ -22,6 +23,8 @@ from idunno.sandbox.volumes import trees
 RECORD_BYTES_MAX: Final = 1024 * 1024
 SQLITE_JOURNALS: Final = ("-wal", "-journal")
 UNFINISHED: Final = ".idunno-unfinished"
+SAMPLE_BYTES: Final = 64 * 1024
+Warn = Callable[[str], None]
 SetOwner = Callable[[Path, os.stat_result | None], None]
 """Gets a new entry of the volume, and the status of its original if it has one."""
 
@@ -40,11 +43,13 @@ class Places:
     def __init__(
         self,
         top: Path,
+        warn: Warn,
         set_owner: SetOwner = lambda path, original: None,
         follows: Callable[[Path], bool] = lambda link: False,
     ) -> None:
         self._top, self._set_owner, self._follows = top, set_owner, follows
-        self._known = _read(top / PLACES_FILE)
+        self._warn = warn
+        self._known, self._originals = _read(top / PLACES_FILE)
 
     def other_spellings(self, path: str) -> list[str]:
         place = self._known.get(posixpath.normpath(path))
@@ -58,13 +63,18 @@ class Places:
         name = known or _default_place(spellings[0] if spellings else own)
         place = self._with_parents(name)
         is_file = _is_file(path, place, original)
-        if not known:
-            self._fill(original, place)
-            for ending in SQLITE_JOURNALS if is_file else ():
+        if not known and not place.is_file():
+            for ending in (*SQLITE_JOURNALS, "") if is_file else ("",):
                 self._fill(Path(f"{original}{ending}"), Path(f"{place}{ending}"))
         if not is_file:
             self._make_folder(place)
-        self._record(dict.fromkeys([*spellings, own], name))
+        fingerprint = self._fingerprint(original)
+        if fingerprint and self._originals.get(name, fingerprint) != fingerprint:
+            self._warn(
+                f"this version brings a changed {own}, but the app sees that of its volume: "
+                "keep the files that a deploy should change outside the volume's paths"
+            )
+        self._record(dict.fromkeys([*spellings, own], name) | self._known, self._originals | {name: fingerprint})
         return Place(place, is_file)
 
     def _find(self, spelling: str) -> str:
@@ -96,7 +106,8 @@ class Places:
         """A folder exists already if a path in it was set earlier. It gets what it lacks."""
         if _is_real_folder(place) and self._is_folder(original):
             for name in os.listdir(original):
-                self._fill(original / name, place / name)
+                if not name.endswith(SQLITE_JOURNALS):  # they would damage a database that it has
+                    self._fill(original / name, place / name)
         elif os.path.lexists(original) and not os.path.lexists(place):
             unfinished = place.with_name(UNFINISHED)
             remove(unfinished)
@@ -129,10 +140,22 @@ class Places:
     def _is_folder(self, original: Path) -> bool:
         return os.path.lexists(original) and stat.S_ISDIR(self._status(original).st_mode)
 
-    def _record(self, places: dict[str, str]) -> None:
-        if not places.keys() <= self._known.keys():
-            self._known = places | self._known
-            trees.write_atomically(self._top / PLACES_FILE, json.dumps(self._known))
+    def _fingerprint(self, original: Path) -> str:
+        """Of the names, sizes and beginnings of its files; "" if none has any content."""
+        if self._is_folder(original):
+            parts = [(name, self._fingerprint(original / name)) for name in sorted(os.listdir(original))]
+            sample = "".join(ascii(part) for part in parts if part[1]).encode()
+        elif original.is_file() and stat.S_ISREG(self._status(original).st_mode) and (size := original.stat().st_size):
+            with original.open("rb") as file:
+                sample = b"%d %b" % (size, file.read(SAMPLE_BYTES))
+        else:
+            sample = b""
+        return hashlib.sha256(sample).hexdigest() if sample else ""
+
+    def _record(self, known: dict[str, str], originals: dict[str, str]) -> None:
+        if (known, originals) != (self._known, self._originals):
+            self._known, self._originals = known, originals
+            trees.write_atomically(self._top / PLACES_FILE, json.dumps([known, originals]))
 
 
 def code_refusal(path: str) -> OSError:
@@ -166,11 +189,13 @@ def _is_file(path: str, place: Path, original: Path) -> bool:
     return not path.endswith("/") and PurePosixPath(path).suffix[1:2].isalpha()
 
 
-def _read(record: Path) -> dict[str, str]:
-    """Without a valid record, each path has its default place, and keeps the files there."""
+def _read(record: Path) -> tuple[dict[str, str], dict[str, str]]:
+    """The place of each spelling, and the fingerprint of each place's last original. Without a
+    valid record, each path has its default place, and keeps the files there."""
     if record.is_symlink() or not record.is_file() or record.stat().st_size > RECORD_BYTES_MAX:
-        return {}
+        return {}, {}
     try:
-        return {spelling: str(place) for spelling, place in json.loads(record.read_bytes()).items()}
-    except (ValueError, AttributeError, RecursionError):
-        return {}
+        known, originals = json.loads(record.read_bytes())
+        return {spelling: str(place) for spelling, place in known.items()}, dict(originals)
+    except (ValueError, TypeError, AttributeError, RecursionError):
+        return {}, {}

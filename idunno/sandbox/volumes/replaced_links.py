@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from idunno.sandbox.volumes import trees
-from idunno.sandbox.volumes.places import UNFINISHED
+from idunno.sandbox.volumes.places import SQLITE_JOURNALS, UNFINISHED, Warn
 
 CHECK_S: Final = 0.2
 
@@ -20,40 +20,54 @@ CHECK_S: Final = 0.2
 class WatchedLink:
     """Create it before the container starts. It holds both folders, so no link redirects it."""
 
-    def __init__(self, link: Path, place: Path) -> None:
-        self._link, self._place = _held(link), _held(place)
-        self._saved: tuple[int, ...] = ()
-        self._warning = ""
+    def __init__(self, link: Path, place: Path, warn: Warn) -> None:
+        self._link, self._place, self._warn = _held(link), _held(place), warn
+        self._saved: dict[str, tuple[int, ...]] = {}
+        self._warned: set[str] = set()
         self._one_at_a_time = threading.Lock()
 
     def save_replacement(self) -> None:
+        if os.path.islink(self._link) or not os.path.lexists(self._link):
+            return
         try:
-            with self._one_at_a_time, suppress(FileNotFoundError):
-                self._save_if_changed()
+            with self._one_at_a_time:
+                for ending in (*SQLITE_JOURNALS, ""):
+                    self._save(ending)
+            consequence = "a crash can lose its last changes"
         except OSError as error:
-            self._warn(f"it cannot be saved ({error.strerror})")
+            consequence = f"that cannot be saved ({error.strerror})"
+        if consequence not in self._warned:
+            self._warned.add(consequence)
+            self._warn(
+                f"the app has replaced the volume's file {self._link.name} by a new one, and {consequence}: "
+                "keep it in a folder, and give the volume that folder"
+            )
 
-    def _save_if_changed(self) -> None:
-        with trees.closing(os.open(self._link, os.O_PATH | os.O_NOFOLLOW)) as descriptor:
+    def _save(self, ending: str) -> None:
+        place = Path(f"{self._place}{ending}")
+        try:
+            descriptor = os.open(f"{self._link}{ending}", os.O_PATH | os.O_NOFOLLOW)
+        except FileNotFoundError:
+            if ending:  # the journal of the old database would damage the new one
+                place.unlink(missing_ok=True)
+            return
+        with trees.closing(descriptor):
             status = os.fstat(descriptor)
-            if not stat.S_ISREG(status.st_mode) or _stamp(status) == self._saved:
-                return
-            unfinished = self._place.with_name(f"{UNFINISHED}-{self._place.name}")
-            unfinished.unlink(missing_ok=True)
-            with trees.closing(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)) as file:
-                trees.copy_content(trees.Found("", status, descriptor), file)
-                os.fchown(file, status.st_uid, status.st_gid)
-                os.fsync(file)
-            if _stamp(os.fstat(descriptor)) == _stamp(status):
-                unfinished.replace(self._place)
-                self._saved = _stamp(status)
-        self._warn("a crash can lose its last changes")
+            if not stat.S_ISREG(status.st_mode):
+                raise OSError(errno.EISDIR, "it is no file")
+            if _stamp(status) != self._saved.get(ending):
+                _replace(place, trees.Found("", status, descriptor))
+                self._saved[ending] = _stamp(status)
 
-    def _warn(self, consequence: str) -> None:
-        if consequence != self._warning:
-            self._warning = consequence
-            text = f"the app has replaced the volume's file {self._link.name} by a new one, and {consequence}"
-            os.write(2, os.fsencode(f"warning: {text}: keep it in a folder, and give the volume that folder\n"))
+
+def _replace(place: Path, found: trees.Found) -> None:
+    unfinished = place.with_name(f"{UNFINISHED}-{place.name}")
+    unfinished.unlink(missing_ok=True)
+    with trees.closing(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)) as file:
+        trees.copy_content(found, file)
+        os.fchown(file, found.status.st_uid, found.status.st_gid)
+        os.fsync(file)
+    unfinished.replace(place)
 
 
 def watch(links: Sequence[WatchedLink]) -> None:

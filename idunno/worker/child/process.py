@@ -199,7 +199,9 @@ class ChildRunner:
         self._sandbox.memory_limit = role.settings.memory_bytes
         if request.secret_values:
             self._stderr.mask = await asyncio.to_thread(Mask, request.secret_values)
-        own = OwnFolder(role.model, role.version, self._sandbox.own, self._stderr.mask, self._sandbox.container)
+        own = OwnFolder(
+            role.model, role.version, self._sandbox.own, self._stderr.mask, self._sandbox.container, request.folder
+        )
         if self.alive and kind(runtime).runs_code:
             self._channels.folders.add(own, self._sandbox, self._channels.log_of(role.model, role.version, self.pid))
         if self._sandbox.volume is not None and self._sandbox.container is None:

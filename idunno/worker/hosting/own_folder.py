@@ -10,13 +10,16 @@ import os
 import stat
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final, NamedTuple
 
+from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
 from idunno.ipc import refusals
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.ipc.masking import Mask
-from idunno.models.hosted.changed_files import NAMES_SHOWN, REMEDY, is_data, listed
+from idunno.models.hosted.changed_files import NAMES_SHOWN, has_sources, how_to_keep, is_data, listed, path_to_keep
+from idunno.models.kinds.run_files import RunFiles
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.sandboxes import ContainerFiles, Sandbox
 from idunno.worker.hosting.shared_files import OUTPUT
@@ -32,15 +35,23 @@ class Findings(NamedTuple):
     refusals: list[str]
     changed: list[str]
     """The first few files."""
+    to_keep: list[str]
+    """The paths for a volume that would keep them."""
 
 
 class OwnFolder:
-    """The folder in which one process writes."""
+    """The folder in which one process writes. `original`: the model's read-only folder."""
 
     def __init__(
-        self, model: str, version: int, path: str, mask: Mask, container: ContainerFiles | None = None
+        self,
+        model: str,
+        version: int,
+        path: str,
+        mask: Mask,
+        container: ContainerFiles | None = None,
+        original: str = "",
     ) -> None:
-        self._container = container
+        self._container, self._original = container, original
         self.model, self.version, self._path, self._mask = model, version, path, mask
         self._loaded_ns: int | None = None  # None: changes do not count
         self._one_scan = asyncio.Lock()  # the node has few threads
@@ -54,10 +65,16 @@ class OwnFolder:
     async def inspect(self) -> Findings:
         try:
             async with self._one_scan:
-                return await asyncio.to_thread(lambda: Findings(refusals.read(self._path), self._changed()))
+                return await asyncio.to_thread(self._findings)
         except OSError as error:
             self._log(error)
-            return Findings([], [])
+            return Findings([], [], [])
+
+    def _findings(self) -> Findings:
+        changed = self._changed()
+        names = sorted(changed)[: NAMES_SHOWN + 1]
+        paths = {path for path in changed.values() if self._masked(path) == path}
+        return Findings(refusals.read(self._path), names, sorted(paths))
 
     def _log(self, error: OSError) -> None:
         log.warning("folder of a process not inspected", extra={"model": self.model, "error": error.strerror})
@@ -68,23 +85,31 @@ class OwnFolder:
             return time.time_ns()
         return max((found.st_ctime_ns for _, found in folders.entries(self._path)), default=0)
 
-    def _changed(self) -> list[str]:
+    def _changed(self) -> dict[str, str]:
+        """Some changed files, each with its path for a volume."""
         if self._loaded_ns is None:
-            return []
+            return {}
         if self._container is not None:
-            paths = {path for time_ns, path in self._container.usage.read_changes() if time_ns > self._loaded_ns}
-            return sorted({self._masked(path.removesuffix(SQLITE_WAL)) for path in paths})[: NAMES_SHOWN + 1]
-        names = set()
+            changes = [one for one in self._container.usage.read_changes() if one.time_ns > self._loaded_ns]
+            return {self._masked(one.path.removesuffix(SQLITE_WAL)): one.to_keep for one in changes}
+        names = {}
         for path, found in folders.entries(self._path):
             if not stat.S_ISREG(found.st_mode) or found.st_ctime_ns <= self._loaded_ns:
                 continue
             name = os.path.relpath(path, self._path)
             is_empty_wal = name.endswith(SQLITE_WAL) and not found.st_size
             if name not in (OUTPUT, refusals.FILE) and not is_empty_wal and is_data(name):
-                names.add(self._shown(name.removesuffix(SQLITE_WAL)))
+                names[self._shown(name.removesuffix(SQLITE_WAL))] = self._to_keep(path.removesuffix(SQLITE_WAL))
             if len(names) > NAMES_SHOWN:
                 break
-        return sorted(names)
+        return names
+
+    def _to_keep(self, file: str) -> str:
+        try:
+            directory = RunFiles.in_folder(Path(self._original)).launch.directory if self._original else ""
+        except InvalidArgument:  # its load has reported that
+            directory = ""
+        return path_to_keep(file, str(Path(self._path, WORKING_FOLDER, directory)), self._path, has_sources)
 
     def _shown(self, name: str) -> str:
         """The path as the model's owner knows it."""
@@ -113,8 +138,8 @@ class OwnFolders:
             found = await folder.inspect()
             self._folders.remove(folder)
             if found.changed:
-                files = listed(found.changed)
-                write_log([f"warning: this process has ended, and its changes to {files} are discarded: {REMEDY}"])
+                files, remedy = listed(found.changed), how_to_keep(folder.model, found.to_keep)
+                write_log([f"warning: this process has ended, and its changes to {files} are discarded: {remedy}"])
             if found.refusals or found.changed:
                 self.on_discard(folder, found)
 

@@ -87,12 +87,13 @@ class Holder:
             self._must_sweep.clear()
             try:
                 for epoch in await on_disk(lambda: epochs_in(self._node.folder)):
-                    await self._sweep(epoch)
+                    await self.sweep(epoch)
             except IdunnoError as error:
                 log.warning("folder of a volume not removed", extra={"error": str(error)})
             await is_set_within(self._must_sweep, SWEEP_S)
 
-    async def _sweep(self, epoch: Epoch) -> None:
+    async def sweep(self, epoch: Epoch) -> None:
+        """Remove its folder, if the rules allow that. Raises IdunnoError."""
         if self._is_in_use(epoch):
             return
         await self._node.cluster.read(SWEEP_S)

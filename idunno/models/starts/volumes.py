@@ -1,0 +1,50 @@
+"""The warning for a volume that a Dockerfile, Compose or a platform declares."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Collection
+from typing import Final
+
+from idunno.models.hosted.changed_files import how_to_keep, is_data
+
+_NOT_WRITTEN: Final = re.compile(
+    r"/(etc|run|var/run|usr/lib)/.*|.*\.(env|sock|ya?ml|toml|ini|conf|pem)|.*/node_modules"
+)
+_OF_A_VERSION: Final = re.compile(
+    r".*\.(py|html|js|css|pt|pth|onnx|safetensors|gguf|h5|keras|joblib)|.*model[^/]*\.pkl"
+)
+"""A volume would hide the next version of such a file."""
+
+
+def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *, in_container: bool) -> str:
+    """`volume`: as `[ORIGIN:]TARGET[:MODE]` in the file `source`. `workdir`: the declared working
+    directory, or "/". `files`: the project's."""
+    lost = f"{source}: the volume {volume} is not mounted, and what the app writes ends with its process"
+    origin, target, *modes = volume.split(":") if ":" in volume else ("", volume)
+    target = posixpath.normpath(target)
+    path = _as_the_app_sees_it(origin, target, workdir, in_container=in_container)
+    is_read_only = "ro" in ",".join(modes).split(",") or _NOT_WRITTEN.fullmatch(target)
+    in_project = posixpath.join(posixpath.dirname(source), origin if origin.startswith(".") else path)
+    has_code = f"{workdir}/".startswith(f"{target}/") or _has_code(posixpath.normpath(in_project), files)
+    if is_read_only or has_code or "$" in volume.removeprefix(origin) or not is_data(f"{target}/file"):
+        return lost
+    if path.startswith("/") and not in_container:
+        return f"{lost}: only a container can keep a path outside the project"
+    return f"{lost}: {how_to_keep('NAME', [path])}"
+
+
+def _as_the_app_sees_it(origin: str, target: str, workdir: str, *, in_container: bool) -> str:
+    """A relative path works both in the sandbox and in a container."""
+    if workdir != "/" and target.startswith(f"{workdir}/"):
+        return target.removeprefix(f"{workdir}/")
+    if in_container:
+        return target
+    if workdir == "/" and origin.startswith("./") and target.endswith(origin[1:].rstrip("/")):
+        return posixpath.normpath(origin)
+    return re.sub(r"^/(root|home/[^/]+)/", "~/", target)
+
+
+def _has_code(place: str, files: Collection[str]) -> bool:
+    return place == "." or any(f"{name}/".startswith(f"{place}/") and _OF_A_VERSION.fullmatch(name) for name in files)

@@ -1,0 +1,73 @@
+"""The first fill of a volume's paths."""
+
+import os
+import shutil
+from unittest.mock import patch
+
+import pytest
+
+from idunno.sandbox.volumes.links import link_paths
+from idunno.sandbox.volumes.places import Places
+
+
+@pytest.fixture
+def top(tmp_path):
+    (tmp_path / "files").mkdir()
+    return tmp_path / "files"
+
+
+@pytest.fixture
+def data(tmp_path):
+    folder = tmp_path / "home/project/data"
+    folder.mkdir(parents=True)
+    for name in ("a.db", "b.txt"):
+        (folder / name).write_text("project")
+    return folder
+
+
+def test_a_path_is_filled_once_and_a_hidden_change_is_named_once(top, data):
+    warnings = []
+    (Places(top, warnings.append).prepare("data", data).path / "a.db").unlink()
+    (data / "b.txt").write_text("newer")
+    for _ in range(2):
+        Places(top, warnings.append).prepare("data", data)
+    assert [path.read_text() for path in (top / "data").iterdir()] == ["project"]
+    assert len(warnings) == 1
+
+
+def test_an_interrupted_fill_is_repeated(top, data):
+    with patch.object(shutil, "copyfile", side_effect=OSError("full")), pytest.raises(OSError, match="full"):
+        Places(top, print).prepare("data", data)
+    assert not (top / "data").exists()
+    assert len(os.listdir(Places(top, print).prepare("data", data).path)) == 2
+
+
+def test_a_wider_path_keeps_the_files_of_the_narrower_one(top, data):
+    Places(top, print).prepare("data/a.db", data / "a.db").path.write_text("rows")
+    folder = Places(top, print).prepare("data", data).path
+    assert {path.name: path.read_text() for path in folder.iterdir()} == {"a.db": "rows", "b.txt": "project"}
+
+
+@pytest.mark.parametrize(("path", "is_file"), [("x.db", True), ("x.db/", False), (".chroma", False), ("v1.2", False)])
+def test_a_new_path_is_an_empty_folder_or_a_missing_file(top, data, path, is_file):
+    place = Places(top, print).prepare(path, data / "none")
+    assert (place.is_file, place.path.exists()) == (is_file, not is_file)
+
+
+def test_a_link_in_the_volume_is_no_place(top, data):
+    (top / "data").symlink_to(data)
+    with pytest.raises(OSError, match="through a link"):
+        Places(top, print).prepare("data/new", data / "new")
+
+
+def test_the_sandbox_has_an_absolute_path_only_after_a_container(top, data):
+    with pytest.raises(OSError, match="only a container"):
+        link_paths(top, ["/app/data"], data.parent, data.parents[1], [])
+    (Places(top, print).prepare("/app/data", data, ["data", "/app/data"]).path / "a.db").write_text("rows")
+    link_paths(top, ["/app/data"], data.parent, data.parents[1], [])
+    assert (data / "a.db").read_text() == "rows"
+
+
+def test_a_folder_with_the_app_is_refused(top, data):
+    with pytest.raises(OSError, match="own code"):
+        link_paths(top, ["data"], data.parent, data.parents[1], [data / "app.py"])
