@@ -68,7 +68,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
 
     @property
     def may_write(self) -> bool:
-        """Whether a made-up row could leave a trace, in a server or a volume."""
+        """Whether a synthetic row could leave a trace, in a server or a volume."""
         return self.has_effects or bool(self.volume)
 
     @property

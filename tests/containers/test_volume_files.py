@@ -13,7 +13,7 @@ id -u >> ~/.local/store/starts
 touch ~/.local/other
 id -u >> /var/new/rows.db || true
 echo "$(cat state.json) again" > /tmp/state && mv -f /tmp/state state.json
-(while :; do echo >> data/a; echo >> data/z; usleep 200; done) &
+(while :; do echo >> data/a; echo >> data/z; usleep 2000; done) &
 exec httpd -f -p 8080
 """
 DOCKERFILE = """FROM busybox
@@ -49,13 +49,20 @@ class App:
 
 
 @pytest.mark.core
-def test_files_pass_from_the_image_to_another_user_and_to_the_sandbox(engine, tmp_path):
+def test_a_copy_has_one_moment_of_a_container_that_writes_on(engine, tmp_path):
     with plain_machine(tmp_path) as machine:
         app = App(machine, engine, 1)
         app.deploy(1001)
         files = app.files()
+        assert files["data/starts"].split() == ["image", "1001"]
         assert len(files["data/a"]) - len(files["data/z"]) in (0, 1)
         assert len(app.files()["data/a"]) > len(files["data/a"])
+
+
+def test_files_pass_from_the_image_to_another_user_and_to_the_sandbox(engine, tmp_path):
+    with plain_machine(tmp_path) as machine:
+        app = App(machine, engine, 1)
+        app.deploy(1001)
         app.deploy(1002)
         machine.idunno("config", "m", "--unset", "volume./var/new/rows.db")
         write_files(machine.files / "model", {"model.py": MODEL})

@@ -127,7 +127,7 @@ class VolumeFolder:
     def _complete(self) -> None:
         if self.path.exists():  # a restored cluster repeats epochs
             kept = self.path.rename(f"{self.path}.kept-{os.urandom(4).hex()}")
-            log.warning("folder of a volume set aside", extra={"path": str(kept)})
+            log.warning("folder of a volume renamed and kept", extra={"path": str(kept)})
         trees.sync(self._incomplete)
         self._incomplete.rename(self.path)
         for folder in self.path.parents[:2]:
