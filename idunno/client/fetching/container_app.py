@@ -22,7 +22,7 @@ from idunno.client.fetching.warming import QUIET_S
 from idunno.models.fetched.archives import Added
 from idunno.models.fetched.layers import LayerPaths
 from idunno.models.fetched.warm import WarmRequest
-from idunno.runtimes.web.container.ports import Answer, PortChoice
+from idunno.runtimes.web.container.ports import UNLIKELY_S, Answer, PortChoice
 
 POLL_S: Final = 0.5
 QUIET_BYTES: Final = 100_000
@@ -53,6 +53,7 @@ class ContainerApp:
         """Choose the port as a worker does. Raises ModelFailed."""
         answers: dict[int, Answer] = {}
         probes: dict[int, asyncio.Task[None]] = {}
+        late_s = time.monotonic() + idle_s  # some apps are never quiet
         try:
             while True:
                 await asyncio.wait([self._running], timeout=POLL_S)
@@ -62,7 +63,7 @@ class ContainerApp:
                     probes[port] = asyncio.create_task(self._probe((hosts[port], port), answers))
                 current = {port: answers.get(port, Answer.SILENT) for port in hosts}
                 quiet_s = time.monotonic() - self._moved_s
-                if port := choice.choose(current, quiet_s):
+                if port := choice.choose(current, max(quiet_s, UNLIKELY_S) if time.monotonic() > late_s else quiet_s):
                     self._address = hosts[port], port
                     return
                 if quiet_s > idle_s or choice.is_hopeless(current, quiet_s):

@@ -24,4 +24,4 @@ def example_bodies(path: Path) -> list[bytes]:
     kind, encode = kind_of_name(path.name) or "", msgspec.json.Encoder(decimal_format="number").encode
     with closing(open_source(str(path), kind, rules=rules_of(_OF_A_ROUTE), signature=_OF_A_ROUTE)) as source:
         groups, _ = feeds(source.read(0, min(source.count(), ROWS_MAX), Budget()), _OF_A_ROUTE)
-    return [encode(row) for group in groups for row in group.arrays["value"].tolist()]
+    return [encode(row) for group in groups for row in group.rows["value"].tolist()]

@@ -21,9 +21,10 @@ TICK_BYTES = 1000
 
 
 def processes() -> list[str]:
-    """Their folders in /proc, from the oldest."""
+    """Their folders in /proc, from the oldest. Those that run this program have no parent."""
     numbers = sorted(int(name) for name in os.listdir("/proc") if name.isdigit())
-    return [f"/proc/{number}" for number in numbers if number != os.getpid()]
+    folders = [f"/proc/{number}" for number in numbers]
+    return [one for one in folders if one == "/proc/1" or "\nPPid:\t0\n" not in text_of(f"{one}/status")]
 
 
 def text_of(path: str) -> str:

@@ -49,6 +49,8 @@ def left_out_lines(left_out: Mapping[str, str], index: Index) -> Iterator[str]:
 
 
 def left_out_warnings(left_out: Mapping[str, str], index: Index) -> Iterator[str]:
+    if unfinished := [path for path in left_out if left_out[path] == selection.UNFINISHED]:
+        yield f"a download of {_some(unfinished, index)} has not finished: fetch again, with a `--warm` request that needs it"
     downloads = [path for path in left_out if selection.is_download(path)]
     if in_volume := [path for path in downloads if left_out[path] == selection.VOLUME]:
         yield (

@@ -11,13 +11,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.base.errors import InvalidArgument
 from idunno.models.fetched.archives import Added
 from idunno.models.fetched.record import FETCHED_BYTES_MAX, FETCHED_FILES_MAX
 
 VOLUME: Final = "in a volume"
 SECRET: Final = "with a secret's value"
 DATABASE: Final = "databases"
+UNFINISHED: Final = "unfinished"
 BYTECODE: Final = "bytecode"
 TEMPORARY: Final = "temporary files"
 SETTINGS_BYTES_MAX: Final = 64 * 1024
@@ -38,7 +39,6 @@ _BY_NAME: Final = {
 _OF_A_REPOSITORY: Final = re.compile(r"(^|/)(models|datasets|spaces)--[^/]+/(blobs|snapshots|refs|\.no_exist)/")
 _CACHE: Final = re.compile(r"(^|/)(\.cache|nltk_data|site-packages|\.keras|\.EasyOCR|(models|datasets)--[^/]+)/")
 _WEIGHTS: Final = re.compile(r"\.(pth?|onnx|safetensors|gguf|h5|keras|ckpt|tflite|pb|pdiparams)$|model[^/]*\.bin$")
-_UNFINISHED: Final = (".incomplete", ".partial")
 _SQLITE: Final = b"SQLite format 3\0"
 
 
@@ -63,10 +63,9 @@ class Selection(NamedTuple):
 
 
 def select(added: Sequence[Added], rules: Rules) -> Selection:
-    """Raises InvalidArgument, ModelFailed, OSError."""
+    """Raises InvalidArgument, OSError."""
     left_out = {one.path: why for one in added if (why := _why_not(one, rules))}
     files = [one for one in added if not one.is_folder and one.path not in left_out]
-    _check_finished(files)
     left_out |= dict.fromkeys(_of_databases(files, {one.path for one in added if one.is_folder}), DATABASE)
     remaining = {one.path: one for one in added if one.path not in left_out}
     for link in files:
@@ -106,6 +105,8 @@ def is_download(path: str) -> bool:
 
 
 def _why_not(one: Added, rules: Rules) -> str:
+    if one.path.endswith((".incomplete", ".partial")):
+        return UNFINISHED
     if not _OF_A_REPOSITORY.search(one.path) and not _WEIGHTS.search(one.path):
         for why, pattern in _BY_NAME.items():
             if pattern.search(one.path):
@@ -151,15 +152,6 @@ def _is_hub_blob(one: Added) -> bool:
     for piece in one.pieces():
         hasher.update(piece)
     return hasher.hexdigest() == name
-
-
-def _check_finished(files: Sequence[Added]) -> None:
-    for one in files:
-        if one.path.endswith(_UNFINISHED):
-            raise ModelFailed(
-                f"the download of {one.path} has not finished: run the command again, with a `--warm` request that "
-                "needs this file"
-            )
 
 
 def _of_databases(files: Sequence[Added], new_folders: Collection[str]) -> list[str]:

@@ -1,0 +1,67 @@
+"""Which of the added files are stored, and in which archives."""
+
+from __future__ import annotations
+
+import hashlib
+import tarfile
+
+import pytest
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.fetched import archives, listing, selection
+from idunno.models.fetched.archives import PIECE_BYTES, Added, write_archives
+from idunno.models.fetched.record import Index
+from idunno.models.fetched.selection import Rules, select
+
+HUB = "tmp/hf/hub/models--a--b"
+
+
+@pytest.fixture
+def file(tmp_path):
+    def added(path, content=b"x"):
+        copy = tmp_path / path.replace("/", "_")
+        copy.write_bytes(content)
+        return Added(path, copy, len(content))
+
+    return added
+
+
+def test_caches_are_kept_with_their_links_and_the_apps_state_is_not(file):
+    kept = [file(f"{HUB}/blobs/1"), Added(f"{HUB}/snapshots/c/train.log", link="../../blobs/1")]
+    kept += [file(f"{HUB}/.no_exist/c/a.json", b""), file("declared/w.onnx"), file("app/database.txt"), Added("tmp/hf")]
+    others = list(map(file, ["tmp/hf/token", "app/a.log", "tmp/tmpab12cd34.wav", "app/data/a", "declared/a.txt"]))
+    others += [Added("app/db"), file("app/db/chroma.sqlite3", b"SQLite format 3\0"), file("app/db/1/header.bin")]
+    others += [Added("app/link", link="/tmp/hf/token"), Added("app/empty"), file("app/upload.jpg", b"photo")]
+    rules = Rules(["app/data"], ["declared"], uploads=[file("a.jpg", b"photo").content])
+    assert select([*others, *kept], rules).kept == kept
+
+
+def test_a_secret_is_found_across_pieces_but_not_in_the_hubs_vocabulary(file):
+    rules = Rules(secrets=["password"], ordinary_secrets=["true"])
+    kept = [file(f"{HUB}/blobs/{hashlib.sha256(b'password').hexdigest()}", b"password"), file(".cache/a", b"true")]
+    others = [file(f"{HUB}/blobs/1", bytes(PIECE_BYTES - 3) + b"password"), file("a", b"true"), file("b/password")]
+    assert select([*kept, *others], rules).kept == kept
+    with pytest.raises(InvalidArgument, match="a secret's value"):
+        select([file("w.pt", b"password")], rules)
+
+
+@pytest.mark.parametrize(("path", "warning"), [("data/w.pt", "volume"), (f"{HUB}/blobs/1.incomplete", "not finished")])
+def test_a_download_that_is_left_out_gets_a_warning(file, path, warning):
+    (text,) = listing.left_out_warnings(select([file(path)], Rules(["data"])).left_out, Index(is_container=True))
+    assert warning in text
+
+
+@pytest.mark.parametrize("limit", ["FETCHED_BYTES_MAX", "FETCHED_FILES_MAX"])
+def test_too_much_is_refused(file, monkeypatch, limit):
+    monkeypatch.setattr(selection, limit, 1)
+    with pytest.raises(InvalidArgument, match="the limit"):
+        select([file("a"), file("b")], Rules())
+
+
+def test_a_large_file_keeps_its_archive_when_others_change(file, tmp_path, monkeypatch):
+    monkeypatch.setattr(archives, "ALONE_BYTES", 5)
+    first = write_archives([file("w", b"weights"), file("a")], tmp_path)
+    second = write_archives([Added("é" * 100, link="w"), file("w", b"weights")], tmp_path)
+    assert first[0] == second[0]
+    with tarfile.open(second[1].path) as tar:
+        assert tar.getmember("é" * 100).linkname == "w"
