@@ -85,6 +85,7 @@ nav:
           - reference/projects.md
           - reference/web-apps.md
           - reference/containers.md
+          - reference/fetch.md
           - reference/volumes.md
           - reference/model-py.md
           - reference/config.md

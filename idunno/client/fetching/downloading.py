@@ -159,7 +159,9 @@ class Fetch:
     def _warn_of_lazy_downloads(self, index: Index) -> None:
         project = self._project
         how = "add `--warm page`, and use its page" if project.framework else "add a `--warm` request that needs it"
-        unknown = [f"{one.what} ({one.file}, line {one.line})" for one in project.downloads if not one.code]
+        paths = "\n".join(index.files).replace("--", "/")  # the hub's cache writes ORG--NAME
+        unseen = [one for one in project.downloads if not one.code and one.what not in paths]
+        unknown = [f"{one.what} ({one.file}, line {one.line})" for one in unseen]
         if unknown and not (project.options.warm or project.found.run_files.toml.example):
             self._warn(f"only the project itself can download {some_of(unknown, 3)}: if that is not listed, {how}")
         elif not index.files:
