@@ -42,6 +42,7 @@ from idunno.sandbox.child.packages import keep_own_defaults
 COLLECT: Final = "idunno.runtimes.web.common.responses:collect"
 SHOWN_MAX: Final = 2_000
 """Of an error or a response."""
+ANY_PATH: Final = "only a container may write to a fixed path: use a relative one, or `--container`"
 ONLINE: Final = dict.fromkeys((OFFLINE_VARIABLE, "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE"), "0")
 
 
@@ -65,7 +66,8 @@ class Project:
                     return Reply(is_downloading=_is_downloading())
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the client reports it
             why = str(error) if isinstance(error, IdunnoError) else reason(error, self._folder)
-            return Reply(text.one_line(why, characters_max=SHOWN_MAX))
+            hint = f"; {ANY_PATH}" if "Permission denied: '/" in why else ""
+            return Reply(text.one_line(why, characters_max=SHOWN_MAX) + hint)
         return Reply()
 
     def _load(self, command: LoadProject) -> None:
@@ -76,7 +78,9 @@ class Project:
         Receipts(self._home, self._folder).record_downloads()
         if PACKAGES in os.environ:
             keep_own_defaults(os.environ[PACKAGES])
-        self._model = load_model(command.runtime, str(self._folder), 1, hosts=command.hosts)
+        self._model = load_model(
+            command.runtime, str(self._folder), 1, hosts=command.hosts, has_effects=command.has_effects
+        )
 
     def _send(self, command: Send) -> Reply:
         if (app := self._model.inner.web) is not None:

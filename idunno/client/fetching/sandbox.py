@@ -14,9 +14,9 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.base.tasks import end
-from idunno.base.text import escaped
+from idunno.base.text import escaped, some_of
 from idunno.client.connection.package_cache import locked_cache
-from idunno.client.fetching.sandbox_files import added_to, entries_in
+from idunno.client.fetching.sandbox_files import added_to, changed_in, entries_in
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES, Response, Started, StartSettings
 from idunno.models.fetched import start_messages as messages
 from idunno.models.fetched.archives import Added
@@ -90,7 +90,8 @@ class SandboxedProject:
         spec, variables = self._settings.spec, dict(self._settings.variables)
         if self._plan.certificates:
             variables |= dict.fromkeys(CERTIFICATE_VARIABLES, self._plan.certificates)
-        reply = await self._call(messages.LoadProject(spec.runtime, variables, self._secrets, spec.config.hosts))
+        load = messages.LoadProject(spec.runtime, variables, self._secrets, spec.config.hosts, bool(spec.ports))
+        reply = await self._call(load)
         if reply.error:
             await self._stop_project()  # for its last lines
             raise self.failure(reply.error)
@@ -113,6 +114,11 @@ class SandboxedProject:
     async def finish(self) -> list[Added]:
         await self._stop_project()
         assert self._home is not None
+        if changed := await asyncio.to_thread(changed_in, self._home, self._plan.files):
+            self._settings.inform(
+                f"warning: the start has changed {escaped(some_of(changed))}, but the version has the project's own: "
+                "if that is a download, remove it from the project"
+            )
         return await asyncio.to_thread(added_to, self._home, self._given())
 
     def failure(self, why: str) -> ModelFailed:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import filecmp
 import os
 import stat
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Mapping, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.fetched.archives import Added
-from idunno.models.fetched.record import FETCHED_FILES_MAX
+from idunno.models.fetched.record import FETCHED_FILES_MAX, PROJECT
 
 ENTRIES_MAX: Final = 2 * FETCHED_FILES_MAX
 """With the project's own files, and those that will be left out."""
@@ -47,6 +48,13 @@ def added_to(home: Path, given: Set[str]) -> list[Added]:
         elif stat.S_ISDIR(found.st_mode):
             added.append(Added(name))
     return added
+
+
+def changed_in(home: Path, originals: Mapping[str, str]) -> list[str]:
+    """The project's own files that now differ. `originals`: the path of each on this machine."""
+    plain = {name for name, found in entries_in(home) if stat.S_ISREG(found.st_mode)}
+    names = [name for name in originals if f"{PROJECT}/{name}" in plain]
+    return [name for name in names if not filecmp.cmp(originals[name], home / PROJECT / name, shallow=False)]
 
 
 def _target(link: Path, home: Path) -> str:

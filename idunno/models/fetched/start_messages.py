@@ -36,6 +36,7 @@ class LoadProject(msgspec.Struct, frozen=True, tag=True):
     variables: dict[str, str]
     secrets: list[str]  # the names of those that are masked
     hosts: tuple[str, ...]
+    has_effects: bool  # as in Setup
 
 
 class Send(msgspec.Struct, frozen=True, tag=True):

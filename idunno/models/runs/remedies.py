@@ -34,6 +34,7 @@ _SIGNS: Final = {
     VARIABLES: r"the variable \S+ is not set: if the app needs it, add --env|: \w+=\S* is not applied$",
     COMMANDS: r"` is not run$|` is not applied($|, so it has one|: put it|, because idunno finds no start)"
     r"|it seems to start the app|idunno needs real threads|reloader does not run",
+    "its own file system": r"only a container may write to a fixed path",
     PROGRAMS: r"the sandbox refused (to start the program|the program|a child process)|sandbox starts no programs",
     WEBSOCKETS: r"is not served: .*WebSocket",
     "its volume's path": r"only a container can (keep a path|have the absolute volume path)",

@@ -45,6 +45,7 @@ class Refusals:
         self._folder, self._ports = folder, ports
         self._reported: set[str] = set()
         self._fetched = variables.get(downloads.FETCHED_VARIABLE, "")
+        self._hub = re.split("[:/]+", variables.get("HF_ENDPOINT", "").lower())[1:2]  # a mirror's host, if any
         self._host, self._host_s = "", 0.0  # of the last look-up
 
     def on_look_up(self, host: str) -> None:
@@ -85,7 +86,7 @@ class Refusals:
     def _report(self, host: str, what: str) -> None:
         if self._fetched and (host in self._fetched.split(",") or downloads.is_telemetry_host(host)):
             return
-        if downloads.is_download_host(host):
+        if downloads.is_download_host(host) or host in self._hub:
             what = f"a download: {downloads.download_remedy(has_fetched=bool(self._fetched))}"
         self._warn(f"the container was refused {what}")
 

@@ -77,7 +77,8 @@ class _Handler(BaseHTTPRequestHandler):
             return self._send(200, {"id": f"{org}/{name}", "sha": commit, "pipeline_tag": repository.task})
         if repository.access == "gated" and not may:
             return self._send(401, {}, {"X-Error-Code": "GatedRepo"})
-        content = files[wanted := "/".join(filter(None, file))]
+        if (content := files.get(wanted := "/".join(filter(None, file)))) is None:
+            return self._send(404, {}, {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": commit})
         headers = {"X-Repo-Commit": commit, "ETag": f'"{hashlib.sha256(content).hexdigest()}"'}
         return self._send(200, content, headers, stalls=wanted == hub.stalls)
 

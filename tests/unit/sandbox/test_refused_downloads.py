@@ -1,0 +1,50 @@
+"""What is reported of a container's downloads. Its sockets are mocks."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from unittest.mock import Mock
+
+import pytest
+
+from idunno.ipc import refusals
+from idunno.models.hosted.downloads import FETCH, FETCH_AGAIN, offline_variables
+from idunno.sandbox.containers.refusals import Refusals
+
+WITH_NLTK = offline_variables(b'{"files": {"root/nltk_data/corpora/stopwords.zip": 1}}')
+
+
+def look_up(reporter, host):
+    query = bytes(12) + b"".join(bytes([len(label)]) + label.encode() for label in host.split(".")) + bytes(5)
+    reporter.refuse_look_ups(Mock(recvfrom=Mock(side_effect=[(query, None), EOFError])))
+
+
+def connect(reporter, host):
+    reporter.on_look_up(host)
+    reporter.watch_connections(Mock(recv=Mock(side_effect=[b"\x45" + bytes(21) + (443).to_bytes(2), EOFError])))
+
+
+@pytest.mark.parametrize("attempt", [look_up, connect])
+@pytest.mark.parametrize(
+    ("host", "variables", "remedy"),
+    [
+        ("huggingface.co", {}, FETCH),
+        ("router.huggingface.co", {}, "`--network"),
+        ("db.test", WITH_NLTK, "`--network"),
+        ("download.pytorch.org", WITH_NLTK, FETCH_AGAIN),
+        ("raw.githubusercontent.com", offline_variables(), FETCH_AGAIN),
+        ("raw.githubusercontent.com", WITH_NLTK, ""),
+        ("api.gradio.app", WITH_NLTK, ""),
+    ],
+)
+def test_the_host_decides_the_remedy(tmp_path, attempt, host, variables, remedy):
+    with suppress(EOFError):
+        attempt(Refusals(str(tmp_path), [], variables), host)
+    assert [remedy in line for line in refusals.read(str(tmp_path))] == ([True] if remedy else [])
+
+
+def test_a_printed_miss_is_reported_once(tmp_path):
+    reporter = Refusals(str(tmp_path), [], offline_variables())
+    for output in (b"ready", b"error: we couldn't find them in the cached files", b"LocalEntryNotFoundError"):
+        reporter.on_output(output)
+    assert [FETCH_AGAIN in line for line in refusals.read(str(tmp_path))] == [True]
