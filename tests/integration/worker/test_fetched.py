@@ -21,9 +21,9 @@ from idunno.models.kinds.files import made_file
 from idunno.models.runs.spec import RecordedFlags, run_spec
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.process_spec import Fetched
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.process import ChildFactory
 from idunno.worker.hosting.runner import ProcessRole
 from idunno.worker.storage.fetched_view import FILES, LINKS, SMALL_BYTES
 from tests.support.samples.hub import Hub
