@@ -20,6 +20,7 @@ from idunno.models.fetched.selection import folders_above
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
+from idunno.models.runs.supplied import unfetched
 
 
 def with_files(project: Project, fetched: FetchedFiles, scratch: Path) -> FoundModel:
@@ -30,7 +31,7 @@ def with_files(project: Project, fetched: FetchedFiles, scratch: Path) -> FoundM
     found = replace(found, fetched=fetched, machine_version=max(found.machine_version, FETCHED_SINCE))
     if found.image is None:
         _check_kinds(project, index)
-        return found
+        return replace(found, warnings=unfetched(found.warnings, index.files))
     if set(index.archives) <= set(digests_of(found.image.config_bytes)):  # it is an export, or there are none
         return replace(found, fetched=FetchedFiles(index))
 

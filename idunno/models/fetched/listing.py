@@ -10,6 +10,7 @@ from typing import Final
 from idunno.base.text import one_line, some_of
 from idunno.models.fetched import selection
 from idunno.models.fetched.record import PROJECT, Index
+from idunno.models.hosted.downloads import RECEIPTS
 from idunno.models.kinds import size_text
 
 LINES_MAX: Final = 20
@@ -19,7 +20,7 @@ _ONE_DOWNLOAD: Final = re.compile(
 
 
 def amount(index: Index) -> str:
-    count = len(index.files)
+    count = sum(not path.startswith(RECEIPTS) for path in index.files)
     return f"{count:,} {'file' if count == 1 else 'files'} ({size_text(index.size)})" if count else "no files"
 
 
@@ -34,7 +35,8 @@ def kept_lines(index: Index) -> list[str]:
     """One indented line for each download, from the largest."""
     sizes = defaultdict[str, int](int)
     for path, size in index.files.items():
-        sizes[_download_of(path)] += size
+        if not path.startswith(RECEIPTS):
+            sizes[_download_of(path)] += size
     largest = sorted(sizes, key=lambda path: (-sizes[path], path))
     lines = [f"  {shown(path, index)} ({size_text(sizes[path])})" for path in largest[:LINES_MAX]]
     if rest := largest[LINES_MAX:]:

@@ -14,7 +14,9 @@ CACHE_VARIABLES: Final = (
     *("TRANSFORMERS_CACHE", "SENTENCE_TRANSFORMERS_HOME", "TORCH_HOME", "XDG_CACHE_HOME", "KERAS_HOME", "U2NET_HOME"),
     *("TFHUB_CACHE_DIR", "TIKTOKEN_CACHE_DIR", "FASTEMBED_CACHE_PATH", "EASYOCR_MODULE_PATH", "HF_XET_CACHE"),
 )
-MISSED: Final = "the code has asked for a download that is not among the version's fetched files"
+RECEIPTS: Final = ".cache/idunno/"
+"""Below the home, the record of the calls that a worker skips (runner/downloads/repeats.py)."""
+MISSED: Final = "the code has asked for a download that is not among the version's files"
 FETCH: Final = "to store its files in the version, deploy with `--fetch`, and add `--warm` if only a request starts it"
 FETCH_AGAIN: Final = (
     "deploy with `--fetch` again, and with a `--warm` request that starts it; "

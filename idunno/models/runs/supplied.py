@@ -1,9 +1,9 @@
-"""Which of a project's variables and volumes the settings of its name supply."""
+"""Which of a project's needs the settings of its name, or its fetched files, supply."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +16,7 @@ _ASSIGNMENT: Final = re.compile(r"(?m)^[^\w#\n]*+(?:export )?([\w.-]+)[ \t]*=")
 _QUOTED_VALUE: Final = re.compile(r"""=[ \t]*("[^"]*"|'[^']*')""")
 # A version stores its differences as the lines that models/projects/differences.py writes.
 _LACKS_VARIABLE: Final = re.compile(r": the variable (\S+) is not set|add --env (WERKZEUG_RUN_MAIN)=true$")
+_LACKS_FILE: Final = re.compile(r"the app names (?:\.*/)*(.+?), (which is not in|which is left out|but the file is) ")
 _LACKS_ENV_FILE: Final = ": add `--env-file`"
 
 
@@ -23,6 +24,16 @@ def unsupplied(differences: Iterable[str], config: ModelConfig, model: str = "NA
     """The differences that remain with these settings, with the model's name in their commands."""
     remaining = (line for line in differences if not _is_supplied(line, config))
     return [line.replace("`idunno config NAME --volume", f"`idunno config {model} --volume") for line in remaining]
+
+
+def unfetched(warnings: Iterable[str], fetched: Collection[str]) -> list[str]:
+    """The warnings, without those on missing files that are among these paths."""
+
+    def is_fetched(warning: str) -> bool:
+        match = _LACKS_FILE.match(warning)
+        return match is not None and any(path.endswith(f"/{match[1]}") for path in fetched)
+
+    return [warning for warning in warnings if not is_fetched(warning)]
 
 
 def _is_supplied(difference: str, config: ModelConfig) -> bool:

@@ -17,9 +17,9 @@ from functools import partial, wraps
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from idunno.models.hosted.downloads import RECEIPTS
 from idunno.sandbox.child.after_import import after_import
 
-RECEIPTS: Final = ".cache/idunno"
 Arguments: TypeAlias = dict[str, Any]
 
 

@@ -45,6 +45,7 @@ class Refusals:
         self._folder, self._ports = folder, ports
         self._reported: set[str] = set()
         self._fetched = variables.get(downloads.FETCHED_VARIABLE, "")
+        self._is_offline = downloads.OFFLINE_VARIABLE in variables  # also if its build has downloaded them
         self._hub = re.split("[:/]+", variables.get("HF_ENDPOINT", "").lower())[1:2]  # a mirror's host, if any
         self._host, self._host_s = "", 0.0  # of the last look-up
 
@@ -54,9 +55,9 @@ class Refusals:
 
     def on_output(self, output: bytes) -> None:
         """In offline mode, only this shows a missing file."""
-        if self._fetched and _MISS.search(output):
-            self._warn(f"{downloads.MISSED}: {downloads.FETCH_AGAIN}")
-        if self._fetched and _OFFLINE_CALL.search(output):
+        if self._is_offline and _MISS.search(output):
+            self._warn(f"{downloads.MISSED}: {downloads.download_remedy(has_fetched=bool(self._fetched))}")
+        if self._is_offline and _OFFLINE_CALL.search(output):
             self._warn(f"{downloads.OFFLINE_CALL}: {downloads.ONLINE}")
 
     def watch_connections(self, packets: socket.socket) -> None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pyarrow as pa
 import pytest
 
 import idunno
 from idunno.base.errors import PermissionDenied
+from idunno.client.fetching import warming
 from idunno.sandbox.child.confine import why_any_port
 from tests.cluster.harness import Cluster, until
 from tests.cluster.users import log_in
@@ -26,6 +28,7 @@ def test_a_rollback_restores_the_old_weights_and_no_worker_asks_the_hub(tmp_path
     (project := tmp_path / "project").mkdir()
     (project / "model.py").write_text(MODEL)
     (project / "requirements.txt").write_text("")
+    monkeypatch.setattr(warming, "QUIET_S", 0.05)
     monkeypatch.setenv("IDUNNO_HOME", str(tmp_path / "home"))
     with Hub(tmp_path) as hub, Cluster(1) as cluster, idunno.connect(cluster.directory) as client:
         monkeypatch.setenv("HF_ENDPOINT", hub.url)
@@ -39,7 +42,8 @@ def test_a_rollback_restores_the_old_weights_and_no_worker_asks_the_hub(tmp_path
 
         client.rollback("m")
         assert client.predict("m", ["a"]).outputs == ["old"]
-        assert list(client.predictor("m", local=True)(["a"])) == ["old"]
+        rows = pa.table({"text": ["a"]})
+        assert client.predictor("m", local=True, sample=rows)(rows)["output"].to_pylist() == ["old"]
         with log_in(cluster, "ada") as ada, pytest.raises(PermissionDenied, match="fetched files"):
             ada.predictor("m", local=True, trust=True)
         assert hub.requests == []
