@@ -83,9 +83,10 @@ class Hint:
         from idunno.models.builds.whole_command import completed_line
 
         def whole(line: re.Match[str]) -> str:
+            commands = []
             with _optional():
-                return _lines(self._allowed(completed_line(line[0], self._own())))
-            return line[0]
+                commands = self._allowed(completed_line(line[0], self._own()))
+            return _lines(commands) or line[0]
 
         return _COMMAND.sub(whole, message)
 

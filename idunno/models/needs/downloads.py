@@ -134,6 +134,9 @@ def _nltk_data(code: Code) -> Iterator[Download]:
 def _urls(code: Code) -> Iterator[Download]:
     """Other requests may go to an API. A URL may hold a token, so only its file is shown."""
     to_files = code.calls(_TO_A_FILE)
+    for call in code.calls(r"gdown\.download(_folder)?"):
+        if call.argument(None, "id") or call.name.endswith("_folder"):
+            yield _download(call, f"a file by {_short(call)}")
     for call in (*to_files, *code.calls(_REQUEST)):
         arguments = [*call.node.args, *(one.value for one in call.node.keywords)]
         urls = [text for one in arguments for text in code.strings(one) if re.match(r"https?://[^/]+/", text)]

@@ -113,7 +113,10 @@ def _vector_stores(code: Code) -> Iterator[KeptPath]:
         return
     folders = [(call, call.argument(0, "path", "uri") or ast.Constant("chroma")) for call in code.calls(_OPENS_STORE)]
     others = [
-        *((call, call.argument(None, "persist_directory", "persist_dir")) for call in code.calls(".*")),
+        *(
+            (call, call.argument(None, "persist_directory", "persist_dir"))
+            for call in filter(_may_persist, code.calls(".*"))
+        ),
         *((call, call.argument(None, "path")) for call in code.calls(r"qdrant_client\.\w+")),
         *((call, call.argument(0, "folder_path")) for call in code.later_calls(r".*\.save_local")),
     ]
@@ -121,6 +124,11 @@ def _vector_stores(code: Code) -> Iterator[KeptPath]:
         yield from (KeptPath(f"{path}/", call.file) for path in code.strings(argument))
     for call in code.later_calls(r"faiss\.write_index"):
         yield from (KeptPath(path, call.file) for path in code.strings(call.argument(1)))
+
+
+def _may_persist(call: Call) -> bool:
+    """Chroma's own settings ignore their folder, unless another one turns it on."""
+    return not call.name.startswith("chromadb.") or bool(call.argument(None, "is_persistent", "chroma_db_impl"))
 
 
 def _own_files(code: Code) -> Iterator[KeptPath]:

@@ -1,6 +1,8 @@
 """What a project's code shows that it needs, and the one command that supplies it all."""
 
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -9,13 +11,18 @@ from idunno.client.deploy.dry_run import dry_run
 from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
+from idunno.features.refusals import client as refusals
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.downloads import FETCH
 from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.kinds.launch import Launch
 from idunno.models.needs.code import Code
 from idunno.models.needs.downloads import downloads_of
 from idunno.models.needs.kept_files import kept_paths
 from idunno.models.projects.folder import Folder
 from idunno.models.runs.options import ProjectOptions
+from idunno.models.runs.remedies import without_fetched
+from idunno.models.runs.spec import RecordedFlags
 from tests.containers.engine import write_files
 from tests.unit.models.projects.finding import PREDICT, _in_a_project  # noqa: F401
 from tests.unit.models.projects.test_dockerfiles import FASTAPI, FLASK, GRADIO, IMAGE, OWN, write
@@ -59,6 +66,7 @@ def code_of(source, others=()):
         ("import clip", "type X = int\ndef f[T](d: T): return f'{d['k']}', clip.load('a')", ["clip.load('a')"]),
         ("import nltk", "nltk.corpus.stopwords.words()", ["nltk.download('stopwords')"]),
         ("from torchvision import models", "models.vgg(True)", ["models.vgg(True)"]),
+        ("import gdown", "gdown.download(id='secret')", [""]),
         ("from sklearn import pipeline", "pipeline('ner')", []),
     ],
 )
@@ -80,6 +88,7 @@ def test_downloads_are_found_and_can_be_repeated(imports, source, repeated):
         (INSERTS.format("'a.db'") + "\nbutton.click(put)", ["a.db"]),
         (INSERTS.format("'a.db'") + "\ndef make():\n @app.post('/')\n def add(): put()\nmake()", ["a.db"]),
         (STORES.replace("./index", "data/index") + "shutil.rmtree('data/index')", ["data/"]),
+        (STORES.replace("PersistentClient(path", "Settings(persist_directory"), []),
         (INSERTS.format("':memory:'"), []),
         (INSERTS.format("'/tmp/a.db'"), []),
         (INSERTS.format("'a.db'").replace("INSERT INTO", "SELECT"), []),
@@ -224,6 +233,11 @@ def test_an_absolute_volume_needs_a_container():
     assert printed(files) == ["idunno config rag --volume /data/a.db", f"{DEPLOY} --container"]
 
 
+def test_a_declared_volume_joins_the_command():
+    files = APP | {"app.py": FLASK, "Dockerfile": f"{IMAGE}VOLUME /data"}
+    assert printed(files) == ["idunno config rag --volume /data", f"{DEPLOY} --container"]
+
+
 def test_replicas_get_the_warning_but_no_volume():
     write_files(Path(), APP | {"app.py": FLASK + STORES})
     plan = dry_run(DeployRequest("rag", ".", counts=WorkerCounts(2)), ".")
@@ -251,3 +265,27 @@ def test_a_failure_leads_to_the_command_that_ends_it(files, failure, flags):
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} {one}" for one in flags]
+
+
+def test_a_fetched_model_file_is_not_missing():
+    write_files(Path(), APP | {"app.py": f"{FLASK}open('models/w.onnx')"})
+    warnings = dry_run(DeployRequest("rag", "."), ".").warnings
+    assert len(without_fetched(warnings, ["app/other.onnx"])) == 1
+    assert without_fetched(warnings, ["app/models/w.onnx"]) == []
+
+
+async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
+    spec = SimpleNamespace(launch=Launch(app="app:app"), flags=RecordedFlags())
+    monkeypatch.setattr(refusals, "serving_version", AsyncMock(return_value=SimpleNamespace(files=[])))
+    monkeypatch.setattr(refusals, "stored_spec", AsyncMock(return_value=spec))
+    warnings = [
+        "the sandbox refused to start the program sox",
+        f"the sandbox refused a download: {FETCH}",
+        "the sandbox refused a connection to port 5432: to allow it, deploy with `--network 443,5432`",
+        "version 1 has changed data/a: `idunno config rag --volume data` keeps what it writes",
+    ]
+    lines = await refusals.command_advice(None, "rag", warnings, ModelConfig(network=(443,)), is_app=True)
+    assert lines[1:] == [
+        "  idunno config rag --volume data",
+        f"  {DEPLOY} --web app:app --container --fetch --network 5432",
+    ]
