@@ -22,6 +22,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds import FoundModel
 from idunno.models.runs import remedies
+from idunno.models.runs.supplied import with_name
 
 if TYPE_CHECKING:  # these would slow other commands
     from idunno.models.builds.attempts import Attempt
@@ -32,6 +33,8 @@ HINTS: ContextVar[list[Hint] | None] = ContextVar("hints", default=None)
 """A command that offers to run a suggestion collects the hints of its deploys here."""
 IS_TRIAL: ContextVar[bool] = ContextVar("is_trial", default=False)
 """A temporary node has no use for a volume."""
+_ANY_DATABASE: Final = "warning: each process has its own "
+"""A worker says so also of one that is only read, whose next version a volume would hide."""
 _COMMAND: Final = re.compile(r"(?m)^  idunno deploy .*")
 
 
@@ -73,8 +76,9 @@ class Hint:
 
     def hear(self, message: str) -> str:
         """Returns the message to show."""
-        self.messages.append(message)
-        return self._completed(message)
+        if not message.startswith(_ANY_DATABASE):
+            self.messages.append(message)
+        return self._completed(with_name(message, self._options.model))
 
     def _completed(self, message: str) -> str:
         """The message, with all that is lacking in each command that it offers."""

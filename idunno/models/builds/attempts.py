@@ -14,6 +14,7 @@ from idunno.models.builds.plans import plan_container
 from idunno.models.builds.started_code import started_code
 from idunno.models.builds.versions import container_version
 from idunno.models.dockerfiles.libraries import MODULES
+from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
 from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
@@ -110,7 +111,7 @@ def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
 
 def _of_files(options: ProjectOptions, code: Code, directory: str) -> Iterator[str]:
     for path, file, obstacle in kept_paths(code, directory):
-        if is_kept(path, options.config.volumes):
+        if is_within(path, options.config.volumes):
             continue
         lost = f"{file}: what it writes to {path} ends with its process"
         if obstacle:
@@ -119,15 +120,6 @@ def _of_files(options: ProjectOptions, code: Code, directory: str) -> Iterator[s
             yield f"{lost}: only a container can keep a path outside the project"
         else:
             yield f"{lost}: set `--volume {shlex.quote(normal_path(path))}`"
-
-
-def is_kept(path: str, volumes: Sequence[str]) -> bool:
-    """Whether a volume has it. One of the two may be absolute, as /app/data is for data."""
-    parts = normal_path(path).split("/")
-    places = ["/".join(parts[:count]) for count in range(1, len(parts) + 1)]
-    return any(
-        one == place or (one.startswith("/") and one.endswith(f"/{place}")) for one in volumes for place in places
-    )
 
 
 def _of_downloads(attempt: Attempt, downloads: list[Download]) -> Iterator[str]:

@@ -11,8 +11,9 @@ from pathlib import Path
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.builds.attempts import Attempt, is_kept, plan_attempt
+from idunno.models.builds.attempts import Attempt, plan_attempt
 from idunno.models.builds.suggestions import suggest
+from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.web import WEB
 from idunno.models.runs import remedies
 from idunno.models.runs.options import OTHER_WORDS, ProjectOptions
@@ -106,7 +107,7 @@ def completed(attempt: Attempt) -> WholeCommand:
     )
     volumes: list[str] = []
     for path in sorted(wanted.volumes):  # a folder comes before its files
-        if not is_kept(path, [*options.config.volumes, *volumes]):
+        if not is_within(path, [*options.config.volumes, *volumes]):
             volumes.append(path)
     return WholeCommand(options, volumes, attempt.needs)
 

@@ -15,7 +15,7 @@ WITH_TORCH: Final = frozenset(_WITH_TORCH.split())
 _LOADS_MODEL: Final = r"transformers\.(pipeline|(?!TF)\w*(Model|For).*)"
 _FOR_CALLS: Final = {
     "torch": _LOADS_MODEL,
-    "sentencepiece": r"transformers\.(T5|Marian|Pegasus|M2M100|MBart50|SpeechT5)(Tokenizer|Processor)\..*",
+    "sentencepiece": r"transformers\.((T5|Marian|Pegasus|M2M100|MBart50)Tokenizer|SpeechT5Processor)\..*",
     "sentence-transformers": r"(langchain|chromadb).*\.(HuggingFace(Bge)?|SentenceTransformer)Embedding(s|Function)",
     "faiss-cpu": r"langchain.*\.FAISS\b.*",
     "chromadb": r"langchain(_community)?\..*\.Chroma\b.*",

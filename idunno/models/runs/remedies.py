@@ -39,7 +39,6 @@ _SIGNS: Final = {
     WEBSOCKETS: r"is not served: .*WebSocket",
     "its volume's path": r"only a container can (keep a path|have the absolute volume path)",
     IMPORTED: r"No module named '",
-    "volumes outside its project": r"what it writes to .*: only a container can keep",
     IMPLIED: r"which its list of packages lacks$",
     OWN_IMAGE: r"\b(Import|ModuleNotFound|FileNotFound|Permission|OS|Lookup)Error\b|unable to open database file",
 }

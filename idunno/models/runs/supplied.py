@@ -22,8 +22,12 @@ _LACKS_ENV_FILE: Final = ": add `--env-file`"
 
 def unsupplied(differences: Iterable[str], config: ModelConfig, model: str = "NAME") -> list[str]:
     """The differences that remain with these settings, with the model's name in their commands."""
-    remaining = (line for line in differences if not _is_supplied(line, config))
-    return [line.replace("`idunno config NAME --volume", f"`idunno config {model} --volume") for line in remaining]
+    return [with_name(line, model) for line in differences if not _is_supplied(line, config)]
+
+
+def with_name(message: str, model: str) -> str:
+    """A version does not know its name."""
+    return message.replace("`idunno config NAME --volume", f"`idunno config {model} --volume")
 
 
 def unfetched(warnings: Iterable[str], fetched: Collection[str]) -> list[str]:

@@ -6,7 +6,6 @@ import json
 import os
 import pickle
 import shlex
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +21,7 @@ from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals.client import stored_options
 from idunno.models.builds.build import plan_build
 from idunno.models.dockerfiles.layers import LAYERS_MAX, data_layers
-from idunno.models.dockerfiles.writing import WrittenDockerfile, write_dockerfile
+from idunno.models.dockerfiles.writing import WrittenDockerfile
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
@@ -30,27 +29,18 @@ from idunno.models.runs.options import ProjectOptions
 from idunno.worker.environments.pip_process import ONLY_WHEELS
 from tests.containers.engine import write_files
 from tests.unit.models.projects.finding import PREDICT, Files, _in_a_project, contents, find  # noqa: F401
-
-FLASK = "from flask import Flask\napp = Flask(__name__)\n"
-FASTAPI = "from fastapi import FastAPI\napp = FastAPI()\n"
-GRADIO = "import gradio as gr\ngr.Interface(str, 'text', 'text').launch()\n"
-STREAMLIT = "import streamlit as st\nst.title('a')\n"
-BENTO = "import bentoml\n@bentoml.service\nclass A: pass\n@bentoml.service()\nclass B: pass\n"
-APP = {"app.py": FLASK, "requirements.txt": "flask\n"}
-OWN = f"3.{sys.version_info.minor}"
-IMAGE = f"FROM python:{OWN}-slim\nCOPY . .\nCMD gunicorn app:app\n"
-
-
-@pytest.fixture(autouse=True)
-def _without_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    for name in [name for name in os.environ if name.startswith(("PIP_", "UV_", "SSL_")) or "CA_BUNDLE" in name]:
-        monkeypatch.delenv(name)
-    monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
-    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
-
-
-def write(files: Files, **options: Any) -> WrittenDockerfile:
-    return write_dockerfile(write_files(Path(), files), ProjectOptions(model="churn", **options))
+from tests.unit.models.projects.writing import (
+    APP,
+    BENTO,
+    FASTAPI,
+    FLASK,
+    GRADIO,
+    IMAGE,
+    OWN,
+    STREAMLIT,
+    _without_settings,  # noqa: F401
+    write,
+)
 
 
 def command_of(written: WrittenDockerfile) -> str:

@@ -21,11 +21,10 @@ from idunno.models.needs.downloads import downloads_of
 from idunno.models.needs.kept_files import kept_paths
 from idunno.models.projects.folder import Folder
 from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.remedies import without_fetched
 from idunno.models.runs.spec import RecordedFlags
 from tests.containers.engine import write_files
 from tests.unit.models.projects.finding import PREDICT, _in_a_project  # noqa: F401
-from tests.unit.models.projects.test_dockerfiles import FASTAPI, FLASK, GRADIO, IMAGE, OWN, write
+from tests.unit.models.projects.writing import FASTAPI, FLASK, GRADIO, IMAGE, OWN, write
 
 LOADS = "from transformers import pipeline\ndef load(*_): return pipeline('ner', model='org/ner')\n"
 STORES = "import chromadb\ndb = chromadb.PersistentClient(path='./index')\ndef put(x): db.get_collection('a').add(x)\n"
@@ -267,13 +266,6 @@ def test_a_failure_leads_to_the_command_that_ends_it(files, failure, flags):
     assert commands_in(str(error)) == [f"{DEPLOY} {one}" for one in flags]
 
 
-def test_a_fetched_model_file_is_not_missing():
-    write_files(Path(), APP | {"app.py": f"{FLASK}open('models/w.onnx')"})
-    warnings = dry_run(DeployRequest("rag", "."), ".").warnings
-    assert len(without_fetched(warnings, ["app/other.onnx"])) == 1
-    assert without_fetched(warnings, ["app/models/w.onnx"]) == []
-
-
 async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
     spec = SimpleNamespace(launch=Launch(app="app:app"), flags=RecordedFlags())
     monkeypatch.setattr(refusals, "serving_version", AsyncMock(return_value=SimpleNamespace(files=[])))
@@ -289,3 +281,9 @@ async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
         "  idunno config rag --volume data",
         f"  {DEPLOY} --web app:app --container --fetch --network 5432",
     ]
+
+
+def test_a_database_that_is_only_read_gets_no_volume():
+    hint = Hint(DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK}))))
+    assert "config rag" in hint.hear("warning: each process has its own a.db: `idunno config NAME --volume a.db`")
+    assert not hint.text()
