@@ -148,13 +148,8 @@ class Departures:
             )
 
     async def _drain(self, node: NodeId, end_s: float) -> str:
-        moved = await self._drain_blocks(node, end_s)  # first, since it may refuse the leave
-        if self._coordinator.machine.volumes.held_by(node):
+        if self._coordinator.machine.volumes.held_by(node):  # first, since their last copies add blocks
             await self._move_volumes(node, end_s - asyncio.get_running_loop().time())
-            moved = await self._drain_blocks(node, end_s)
-        return moved
-
-    async def _drain_blocks(self, node: NodeId, end_s: float) -> str:
         try:
             async with asyncio.timeout_at(end_s):
                 return await self.drained(node)

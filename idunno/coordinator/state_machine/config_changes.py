@@ -18,6 +18,7 @@ from idunno.coordinator.state_machine.schema.records import (
     Configured,
     ModelRecord,
     deployer_of,
+    own_counts,
 )
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
@@ -83,6 +84,8 @@ def configure_versions(machine: MachineState, model: str) -> None:
         )
         if configured == NOT_CONFIGURED:
             configured = NOT_CONFIGURED  # a snapshot omits only the default itself
+        if config.volumes and own_counts(record).ask_for_several:
+            record = replace(record, workers_wanted=0, workers_min=0, workers_max=0)
         machine.registry.update(replace(record, configured=configured))
     trust.enforce_on(machine, machine.registry.versions(model))
     confine_to_holder(machine, model)

@@ -21,7 +21,6 @@ from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     ModelRecord,
     has_one_process,
-    own_counts,
     versions_of,
 )
 from idunno.coordinator.state_machine.schema.results import Done
@@ -296,10 +295,8 @@ def _set_reference(machine: MachineState, command: c.SetReference, caller: Calle
 
 
 def _configure(machine: MachineState, command: c.Configure, caller: Caller) -> Done:
-    record = machine.registry.version(command.model, command.version)
-    counts = WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max)
-    if record is not None and record.configured.has_volume and counts != own_counts(record):
-        check_one_process(command.model, counts)
+    if machine.configs.of(command.model).volumes:
+        check_one_process(command.model, WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max))
     effect = e.ModelChanged(command.model)
     return machine.once(
         command, command.model, caller, lambda: machine.emit_if(machine.registry.configure(command), effect)

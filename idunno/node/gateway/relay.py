@@ -80,6 +80,10 @@ class Relay:
         try:
             if node is None:
                 raise Unavailable(f"node {batch.to} has left the cluster")
+            if self._has_volume(batch) and any(
+                one.node == node and one.state == "stopped" for one in self._node.members()
+            ):
+                raise Unavailable(f"node {batch.to}, which holds its volume, is stopped: start it")
             caller = self._node.peers.to(node, Lane.CALLS if len(data) <= BODY_BYTES_MAX else Lane.BULK)
             async with caller.open(RELAY_BATCH, batch, timeout_s=decode_request(batch.batch).left_s) as stream:
                 await send_all(stream.send, data)
@@ -91,6 +95,11 @@ class Relay:
             if batch.node:
                 raise Unavailable(f"node {batch.node}, which served this stream, is unavailable: {error}") from error
             return Predicted(batch.id, code=error.code, text=str(error), is_unsent=not is_sent), b""
+
+    def _has_volume(self, batch: Predict) -> bool:
+        """Such a batch waits for its node's restart. It must not be in flight when the gateway or
+        the connection ends, because then it could not be repeated."""
+        return self._node.machine.holder_of(batch.model) is not None
 
     async def _serve(self, call: Call[Predict]) -> Predicted:
         """Serve a batch from another node."""
@@ -107,6 +116,8 @@ class Relay:
 
     async def _deliver(self, batch: Predict, data: bytes, call: Call[Predict]) -> tuple[Predicted, bytes]:
         """Raises NotReady and Exhausted only before the gateway has the batch."""
+        if self._gateway.is_stopping and self._has_volume(batch) and not batch.node:
+            raise NotReady(f"node {self._node.name}, which holds its volume, is stopping: start it again")
         if batch.wake and not self._gateway.has_process(batch.model, batch.version):
             try:
                 await self._wake(batch.model, batch.version, left_s(call))

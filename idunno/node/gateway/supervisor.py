@@ -215,6 +215,10 @@ class GatewaySupervisor:
                 self.route_changed(model)
             self._sync_soon()
 
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopping.is_set()
+
     def has_process(self, model: str, version: int, *, or_draining: bool = False) -> bool:
         """Whether a process of this node takes requests. A draining one finishes its streams."""
         channels = (one for one in self._channels if or_draining or one.number not in self._draining)

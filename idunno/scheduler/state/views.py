@@ -170,6 +170,8 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     still = f", so version {serving.version} still serves" if serving.version != record.version else ""
     details = (failure.partition(": ") for failure in record.failures)
     outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
+    if still and record.configured.has_volume:
+        outage += f"; if it has damaged the volume, `idunno volume show {record.model}` lists a copy from before"
     return f"no worker could set it up{still}: {_group_by_status((name, error) for name, _, error in details)}{outage}"
 
 

@@ -289,9 +289,7 @@ def own_counts(record: ModelRecord) -> WorkerCounts:
 
 
 def counts_of(record: ModelRecord) -> WorkerCounts:
-    """The version's own worker counts, or else those of its name. A volume overrides both."""
-    if record.configured.has_volume:
-        return WorkerCounts()
+    """The version's own worker counts, or else those of its name."""
     own = own_counts(record)
     return own if any(own) else record.configured.counts
 

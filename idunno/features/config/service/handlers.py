@@ -82,6 +82,8 @@ class ConfigService:
 
     async def _restarts(self, call: Call[ByModel]) -> Restarts:
         machine, model = await self._node.cluster.read(left_s(call)), call.request.model
+        if fitting.why_volume_is_away(machine, model):  # it has no process to wait for
+            return Restarts()
         versions = [version for version in machine.versions_in_use(model) if not version.unloaded_by]
         if versions and not permissions.owns(machine, call.actor, model):  # an error may quote its log
             raise PermissionDenied(f"model {model} belongs to {versions[0].owner}: ask that user or an admin")

@@ -10,6 +10,7 @@ from typing import Final
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotLeader
 from idunno.base.ids import Index, NodeId
 from idunno.base.tasks import is_set_within
+from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.volumes import AnswerMove, MoveVolume, VolumeRecord
@@ -86,11 +87,21 @@ class VolumeMoves:
             await _pause(model, end_s)
 
     async def wait_until_serving(self, model: str, end_s: float) -> None:
-        """Raises ModelFailed, NotFound, DeadlineExceeded."""
+        """Raises ModelFailed, Conflict, NotFound, DeadlineExceeded."""
         while (serving := self._machine.registry.get(model)).state != "deployed" and not serving.unloaded_by:
             if serving.state == "failed":
                 raise ModelFailed(f"the volume is in place, but {model} has failed: {reason_of(serving)}")
+            if why := self._obstacle(serving):
+                raise Conflict(f"{model} does not serve yet, because {why}; see `idunno volume show {model}`")
             await _pause(model, end_s)
+
+    def _obstacle(self, serving: ModelRecord) -> str:
+        volume = self._machine.volumes.get(serving.model)
+        if volume.error and not volume.is_open:
+            return f"{volume.holder_name} cannot open its volume: {volume.error}"
+        return fitting.why_volume_is_away(self._machine, serving.model) or fitting.why_none(
+            self._machine.roster, serving
+        )
 
     def _follow(self, index: Index, effect: Effect) -> None:
         if isinstance(effect, ModelChanged) and self._machine.volumes.find(effect.model) is not None:

@@ -105,7 +105,9 @@ def test_a_name_with_replicas_keeps_one_of_its_workers():
     world = team(World.newest())
     deploy(world, NO_ACCESS)
     world.do(c.Assign("m", 1, N2, ""), SYSTEM)
+    world.do(c.Configure("m", 1, 3, 0, 1_000, 0, 0))
     world.do(change(volumes=("data",)))
+    assert serving(world).workers_wanted == 0
     assert (workers(world), volume(world).holder, serving(world).state) == ({N1}, N1, "deployed")
 
 

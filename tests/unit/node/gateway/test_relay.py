@@ -25,7 +25,7 @@ class World:
     def __init__(self, outcomes) -> None:
         self.outcomes, self.called, self.responses = outcomes, [], []
         nodes = [SimpleNamespace(node=OTHER, name="n2"), SimpleNamespace(node=THIRD, name="n3")]
-        machine = SimpleNamespace(roster=SimpleNamespace(nodes=lambda: nodes))
+        machine = SimpleNamespace(roster=SimpleNamespace(nodes=lambda: nodes), holder_of=lambda model: None)
         self.relay = relay.Relay(node_context(id=ME, machine=machine, peers=self, server=self), self, wake=None)
 
     def register(self, method, handler) -> None: ...
