@@ -75,20 +75,16 @@ class Drill:
         self.given_up: set[str] = set()  # by the restore
         self.numbers = itertools.count()
 
-    def run(self) -> None:
+    def run(self, *, is_whole: bool = True) -> None:
+        steps = [self.change_versions, self.move, self.stop_holder, self.heal_partition, self.leave]
+        if is_whole:  # it waits for a lease to run out
+            steps.append(self.lose_holder)
         for name, address in self.addresses.items():
             self.cluster.configure(name, http=address)
         with closing(Switch(self.cluster)) as self.switch, self.cluster:
             self.cluster.command("config", "notes", "--volume", "./data/")
             self.deploy("1")
-            for step in (
-                self.change_versions,
-                self.move,
-                self.stop_holder,
-                self.heal_partition,
-                self.leave,
-                self.lose_holder,
-            ):
+            for step in steps:
                 step()
                 self.check_rows()
             self.delete()

@@ -1,4 +1,6 @@
-"""The drill of a volume, in the sandbox."""
+"""The drill of a volume, in the sandbox. With IDUNNO_LONG, it also loses the holder for good."""
+
+import os
 
 import pytest
 
@@ -9,4 +11,4 @@ pytestmark = pytest.mark.cluster
 
 @pytest.mark.timeout(400)
 def test_no_acknowledged_row_is_lost_and_there_is_one_writer(tmp_path):
-    Drill(tmp_path).run()
+    Drill(tmp_path).run(is_whole=bool(os.environ.get("IDUNNO_LONG")))
