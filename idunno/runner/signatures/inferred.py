@@ -95,11 +95,11 @@ def _with_effects(signature: Signature) -> Signature:
     """Decides on batching without a check, which would repeat the rows of jobs, and alter some."""
     policy = signature.batching if signature.batching.is_decided else synthetic.without_check(signature)
     if not policy.is_decided and policy.whole:
-        policy = policy.interacting("code with a network is not checked, so perhaps the output")
+        policy = policy.interacting("code with a network or volume is not checked, so perhaps the output")
     elif not policy.is_decided:
-        why = "code with a network is not checked; if its rows are independent, set `batch = true` in model.toml"
+        why = "code with a network or volume is not checked; if its rows are independent, set `batch = true` in model.toml"
         policy = policy.decide(Mode.ALONE, Reason.OTHER, why)
-    repeats = "it has a network, and a row may run more than once, as after a failure: make what it writes idempotent"
+    repeats = "it has a network or volume, and a row may run more than once, as after a failure: make what it writes idempotent"
     warnings = [repeats] if signature.kind != WEB or signature.route else []  # else it takes no rows
     return replace(signature.with_batching(policy), warnings=(*signature.warnings, *warnings))
 
