@@ -1,4 +1,4 @@
-"""The process in which `--fetch` starts a project: in the sandbox, but with the whole network."""
+"""The process in which `--fetch` starts a project in the sandbox, with all the network or none."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ import msgspec
 
 from idunno.base import text
 from idunno.base.errors import IdunnoError
+from idunno.features.refusals.runner.hooks import watch_refusals
 from idunno.formats.detection import kind_of_name
 from idunno.ipc.control import WORKING_FOLDER, Answer
 from idunno.ipc.masking import Mask
@@ -30,6 +31,7 @@ from idunno.models.kinds import import_object
 from idunno.models.timeouts import TIMEOUT_MAX_S
 from idunno.runner.adapters.code_errors import reason
 from idunno.runner.downloads.caches import keep_caches_in
+from idunno.runner.downloads.offline import use_fetched_files
 from idunno.runner.downloads.repeats import Receipts
 from idunno.runner.interface.download_calls import is_download
 from idunno.runner.interface.web import WebApp
@@ -71,11 +73,16 @@ class Project:
         return Reply()
 
     def _load(self, command: LoadProject) -> None:
-        text.MASKS[:] = [Mask([command.variables[name] for name in command.secrets]).text]
+        secrets = [command.variables[name] for name in command.secrets]
+        text.MASKS[:] = [Mask(secrets).text]
         os.environ.update(command.variables)
         time.tzset()
-        keep_caches_in(self._home, self._folder, ONLINE)
-        Receipts(self._home, self._folder).record_downloads()
+        if command.is_offline:
+            use_fetched_files(self._home, self._folder)
+            watch_refusals(str(self._folder), secrets)
+        else:
+            keep_caches_in(self._home, self._folder, ONLINE)
+            Receipts(self._home, self._folder).record_downloads()
         if PACKAGES in os.environ:
             keep_own_defaults(os.environ[PACKAGES])
         self._model = load_model(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
 
@@ -74,7 +75,10 @@ class Fetch:
             warming = self._warming(started)
             await self._send_requests(warming)
             await self._complete(warming)
-            return await self._archived(await started.finish())
+            fetched = await self._archived(await started.finish())
+        if self._requests and not self._project.spec.ports:
+            await self._try_offline(started_in_sandbox(self._project.found, settings, offline_with=fetched.archives))
+        return fetched
 
     async def _in_container(self, image: SavedImage, settings: StartSettings) -> FetchedFiles:
         project, engine = self._project, await find_engine()
@@ -92,7 +96,7 @@ class Fetch:
         fetched = await self._archived(added)
         self._report_changed(app.files.changed)
         if (self._requests or self._has_script) and container.python and not project.spec.ports:
-            await self._try_offline(container, fetched, idle_s)
+            await self._try_offline(container.started(idle_s, offline_with=fetched.archives))
         return fetched
 
     def _warming(self, started: Started) -> Warming:
@@ -112,12 +116,12 @@ class Fetch:
         await warming.await_quiet()  # first, or a repeated call could write the same file as the app
         await warming.repeat(self._repeatable)
 
-    async def _try_offline(self, container: LocalContainer, fetched: FetchedFiles, idle_s: float) -> None:
+    async def _try_offline(self, start: AbstractAsyncContextManager[Started]) -> None:
         """A worker shows a failed start, but sends no warm request, which could change data."""
         self._inform("starting it again, with those files and no network")
         self._output.clear()
         try:
-            async with container.started(idle_s, offline_with=fetched.archives) as app:
+            async with start as app:
                 warming = self._warming(app)
                 if self._has_script and not await warming.run_script():
                     raise ModelFailed("its script does not run to its end")

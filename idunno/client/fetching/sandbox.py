@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -19,13 +19,16 @@ from idunno.client.connection.package_cache import locked_cache
 from idunno.client.fetching.sandbox_files import added_to, changed_in, entries_in
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES, Response, Started, StartSettings
 from idunno.models.fetched import start_messages as messages
-from idunno.models.fetched.archives import Added
+from idunno.models.fetched.archives import Added, Archive
 from idunno.models.fetched.record import PROJECT
 from idunno.models.fetched.start_messages import LINE_BYTES_MAX, Reply, line_of
 from idunno.models.fetched.warm import WarmRequest
+from idunno.models.hosted.downloads import MISSED, OFFLINE_CALL, offline_variables
 from idunno.models.kinds import FoundModel
+from idunno.models.requirements.pip_settings import PROXIES
 
 HELPER: Final = "idunno.worker.fetching.main"
+_REFUSALS: Final = ("warning: the sandbox refused", f"warning: {MISSED}", f"warning: {OFFLINE_CALL}")
 PROGRESS_S: Final = 2.0
 PROGRESS_BYTES: Final = 10**6
 EXIT_S: Final = 2.0
@@ -35,12 +38,15 @@ STOP_S: Final = 120.0
 
 
 @asynccontextmanager
-async def started_in_sandbox(found: FoundModel, settings: StartSettings) -> AsyncIterator[Started]:
-    """Raises InvalidArgument, ModelFailed, Unavailable, OSError."""
+async def started_in_sandbox(
+    found: FoundModel, settings: StartSettings, offline_with: Sequence[Archive] | None = None
+) -> AsyncIterator[Started]:
+    """`offline_with`: what it gets instead of a network. Raises InvalidArgument, ModelFailed,
+    Unavailable, OSError."""
     if not sys.platform.startswith("linux"):
         raise InvalidArgument("only Linux has the sandbox for `--fetch`: deploy from there, or add `--container`")
     async with AsyncExitStack() as cleanup:
-        project = SandboxedProject(found, settings)
+        project = SandboxedProject(found, settings, offline_with)
         await project.start_helper(cleanup)
         try:
             async with asyncio.timeout(settings.timeout_s):
@@ -50,12 +56,14 @@ async def started_in_sandbox(found: FoundModel, settings: StartSettings) -> Asyn
                 f"it has not started within {settings.timeout_s:g} s; give a longer timeout"
             ) from None
         yield project
+        await project.stop()  # for its last warnings
 
 
 class SandboxedProject:
     """Implements Started."""
 
-    def __init__(self, found: FoundModel, settings: StartSettings) -> None:
+    def __init__(self, found: FoundModel, settings: StartSettings, offline_with: Sequence[Archive] | None) -> None:
+        self._archives = None if offline_with is None else [str(one.path.resolve()) for one in offline_with]
         self._found, self._settings = found, settings
         self._secrets = [name for name in settings.spec.secrets if name in settings.variables]
         self._home: Path | None = None
@@ -88,12 +96,17 @@ class SandboxedProject:
     async def load(self) -> None:
         await self._is_set_up.wait()
         spec, variables = self._settings.spec, dict(self._settings.variables)
+        if self._archives is not None:
+            variables |= {name: spec.variables.get(name, value) for name, value in offline_variables().items()}
+            variables = {name: value for name, value in variables.items() if name.lower() not in PROXIES}
         if self._plan.certificates:
             variables |= dict.fromkeys(CERTIFICATE_VARIABLES, self._plan.certificates)
-        load = messages.LoadProject(spec.runtime, variables, self._secrets, spec.config.hosts, bool(spec.ports))
+        load = messages.LoadProject(
+            spec.runtime, variables, self._secrets, spec.config.hosts, bool(spec.ports), self._archives is not None
+        )
         reply = await self._call(load)
         if reply.error:
-            await self._stop_project()  # for its last lines
+            await self.stop()  # for its last lines
             raise self.failure(reply.error)
 
     async def send(self, request: WarmRequest) -> Response:
@@ -112,7 +125,7 @@ class SandboxedProject:
         return self._busy_checks + await asyncio.to_thread(self._added_bytes)
 
     async def finish(self) -> list[Added]:
-        await self._stop_project()
+        await self.stop()
         assert self._home is not None
         if changed := await asyncio.to_thread(changed_in, self._home, self._plan.files):
             self._settings.inform(
@@ -139,7 +152,7 @@ class SandboxedProject:
         bundle = self._settings.certificates
         certificates = self._saved("certificates.pem", bundle) if bundle else ""
         secrets = [self._settings.variables[name] for name in self._secrets]
-        return messages.HelperPlan(str(cache), files, certificates, connection, secrets)
+        return messages.HelperPlan(str(cache), files, certificates, connection, secrets, self._archives)
 
     def _saved(self, name: str, content: bytes) -> str:
         path = self._settings.scratch.resolve() / name
@@ -153,7 +166,7 @@ class SandboxedProject:
                 with suppress(ConnectionError, ValueError, msgspec.DecodeError):  # the helper knows why
                     return await self._reply()
                 await asyncio.wait([self._ending], timeout=EXIT_S)
-            raise self.failure(await self._stop_project())
+            raise self.failure(await self.stop())
 
     async def _reply(self) -> Reply:
         """Shows the size of the downloads meanwhile, since not every library does."""
@@ -182,12 +195,12 @@ class SandboxedProject:
         if event.kind == "started":
             self._home = Path(event.text)
             self._is_set_up.set()
-        elif event.kind != "line":
+        elif event.kind != "line" or event.text.startswith(_REFUSALS):
             self._settings.inform(escaped(event.text))
         elif text := event.text.replace(f"{self._home}/{PROJECT}/", "").rstrip():
             self._settings.on_line(escaped(text))
 
-    async def _stop_project(self) -> str:
+    async def stop(self) -> str:
         if not self._ending.done():
             self._orders.write(b"\n")
         return await asyncio.wait_for(self._ending, STOP_S)

@@ -22,6 +22,7 @@ class HelperPlan(msgspec.Struct, frozen=True):
     certificates: str  # a file that the project may read; "": none
     connection: int  # the descriptor of the project's socket
     secrets: list[str]  # the values to mask in its output
+    offline_with: list[str] | None  # the archives that it gets instead of a network
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -37,6 +38,7 @@ class LoadProject(msgspec.Struct, frozen=True, tag=True):
     secrets: list[str]  # the names of those that are masked
     hosts: tuple[str, ...]
     has_effects: bool  # as in Setup
+    is_offline: bool
 
 
 class Send(msgspec.Struct, frozen=True, tag=True):

@@ -25,12 +25,14 @@ from idunno.ipc.masking import Mask
 from idunno.ipc.spawn import ending
 from idunno.models.fetched.record import FETCHED_BYTES_MAX
 from idunno.models.fetched.start_messages import Event, HelperPlan, line_of
+from idunno.models.fetched.unpacking import make_links, unpack
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.worker.environments.environments import Progress
 from idunno.worker.environments.granted_network import READ
 from idunno.worker.fetching.packages import Packages
+from idunno.worker.storage.fetched_view import move_into
 
 LIMITS: Final = Limits(disk_bytes=2 * FETCHED_BYTES_MAX, disk_setting="")
 """A download may have a temporary copy."""
@@ -78,7 +80,7 @@ class Helper:
             inherited=[connection],
             environment=environment,
             read=[*READ, self._plan.certificates, system.openssl_cafile, system.openssl_capath],
-            network=True,
+            network=self._plan.offline_with is None,
         )
         os.close(connection)
         sandbox.slows_prints = True
@@ -86,12 +88,17 @@ class Helper:
 
     def _copy_project(self, sandbox: Sandbox) -> None:
         """The copy is made where the code in the project's packages cannot redirect it."""
-        staged = Path(sandbox.given, WORKING_FOLDER)
+        home = Path(sandbox.given, "home")
+        staged = home / WORKING_FOLDER
         for name, path in self._plan.files.items():
             (staged / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(path, staged / name)
-        sandbox.copied_bytes = folders.stored_bytes(str(staged))
-        staged.rename(Path(sandbox.own, WORKING_FOLDER))
+        links: dict[str, str] = {}
+        for archive in self._plan.offline_with or ():
+            links |= unpack(Path(archive), home.joinpath)
+        make_links(links, home.joinpath)
+        sandbox.copied_bytes = folders.stored_bytes(str(home))
+        move_into(home, Path(sandbox.own))
 
     async def _follow(self, sandbox: Sandbox) -> str:
         """Pass on what the project prints. Returns how it has ended."""

@@ -53,14 +53,17 @@ class Project:
         (self.folder / "m").mkdir()
         (self.folder / "m/model.py").write_text(MODEL.format(code))
 
-    @asynccontextmanager
-    async def fetching(self):
+    def start(self, offline_with=None):
         found = FoundModel("python", [made_file("model.py", (self.folder / "m/model.py").read_bytes())])
         spec = run_spec("python", found.run_files, RecordedFlags())
         settings = StartSettings(spec, self.variables, b"", self.folder, 120, self.lines.append, self.lines.append)
-        async with started_in_sandbox(found, settings) as started:
+        return started_in_sandbox(found, settings, offline_with)
+
+    @asynccontextmanager
+    async def fetching(self):
+        async with self.start() as started:
             yield started
-            archive = write_archive(await started.finish(), self.folder)
+            self.archive = archive = write_archive(await started.finish(), self.folder)
         (self.folder / LINKS).write_text(json.dumps(unpack(archive.path, (self.folder / FILES).joinpath)))
         self.fetched = Fetched((str(self.folder),), offline_variables())
 
@@ -161,6 +164,16 @@ async def test_a_failed_start_says_why(project, code, why):
         async with project.fetching():
             pass
     assert "loading" in project.lines
+
+
+async def test_the_start_without_a_network_shows_a_download_that_no_file_replaces(project):
+    project.write("urllib.request.urlretrieve(URL + 'warm', 'file')")
+    async with project.fetching():
+        pass
+    row = json.dumps({"code": "caught(urllib.request.urlopen, URL + 'large.bin')"})
+    async with project.start([project.archive]) as started:
+        assert (await started.send(*warm_requests([row], project.folder))).status == 200
+    assert any("refused a download" in line for line in project.lines)
 
 
 async def test_a_download_over_a_file_of_the_project_is_reported(project):
