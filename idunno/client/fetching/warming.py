@@ -45,6 +45,9 @@ class Warming:
     async def send(self, requests: Sequence[WarmRequest]) -> None:
         for request in requests:
             response = await self._response(request)
+            if response.status == 503:  # its model may still be loading
+                await self.await_quiet()
+                response = await self._response(request)
             if response.status in (307, 308):  # as for a missing final slash
                 target = urlsplit(response.location)._replace(scheme="", netloc="").geturl()
                 response = await self._response(replace(request, target=target or request.target))

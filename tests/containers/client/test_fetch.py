@@ -7,6 +7,7 @@ import json
 import os
 import re
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -19,7 +20,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed, PermissionDenied
 from idunno.client.fetching import warming
 from tests.cluster.harness import Cluster, free_ports, until
 from tests.cluster.users import log_in
-from tests.containers.engine import write_files
+from tests.containers.engine import web_image_with, write_files
 from tests.containers.test_stored_images import page_at
 
 APP = """
@@ -56,6 +57,13 @@ WORKDIR /app
 COPY . .
 CMD ["python", "app.py"]
 """
+PAGE = """
+import streamlit as st
+from huggingface_hub import hf_hub_download
+hf_hub_download("/".join(reversed(["top", "org"])), "w.bin")
+if st.button("go"):
+    hf_hub_download("org/clicked", "w.bin")
+"""
 WARM = 'POST /lazy {"q": "photo"}'
 
 
@@ -67,6 +75,13 @@ class Hub(BaseHTTPRequestHandler):
         if self.path == "/slow.pt":
             self.server.may_finish.wait(120)
         self.wfile.write(self.server.content * 400_000)
+
+    def do_HEAD(self):
+        self.send_response(200)
+        self.send_header("x-repo-commit", "c" * 40)
+        self.send_header("etag", self.path.encode().hex()[:40])
+        self.send_header("content-length", "1200000")
+        self.end_headers()
 
     def log_message(self, *arguments):
         pass
@@ -233,3 +248,24 @@ def test_weights_of_the_build_do_not_wait_for_the_hub(client, call, project):
         "built", write_files(project, {"Dockerfile": DOCKERFILE.replace("RUN", baked + "RUN")}), container=True
     )
     assert call() == '["own", "1"]'
+
+
+def test_streamlit_needs_no_request_and_trusts_the_users_certificate(client, hub, engine, tmp_path, monkeypatch):
+    told, pem, context = [], tmp_path / "hub.pem", ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    request = "openssl req -x509 -nodes -subj /CN=hub -addext subjectAltName=IP:127.0.0.1"
+    engine.run(*request.split(), "-keyout", tmp_path / "key", "-out", pem)
+    context.load_cert_chain(pem, tmp_path / "key")
+    hub.socket = context.wrap_socket(hub.socket, server_side=True)
+    dockerfile = f"""FROM {web_image_with("gradio streamlit")}
+ENV STREAMLIT_BROWSER_GATHER_USAGE_STATS=false STREAMLIT_SERVER_HEADLESS=true HF_HUB_DISABLE_TELEMETRY=1
+WORKDIR /app
+COPY . .
+CMD streamlit run app.py --server.port $PORT --server.address 127.0.0.1
+"""
+    monkeypatch.setenv("HF_ENDPOINT", f"https://127.0.0.1:{hub.server_port}")
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(pem))
+    project = write_files(tmp_path / "project", {"Dockerfile": dockerfile, "app.py": PAGE})
+    client.deploy("built", project, container=True, fetch=True, told=told.append)
+    for name in ("top", "clicked"):
+        assert f"  /root/.cache/huggingface/hub/models--org--{name}/ (1.2 MB)" in told
+    assert not any(re.search(r"as on a worker|\.pem|to its end", line) for line in told), told

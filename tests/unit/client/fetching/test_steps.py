@@ -40,9 +40,9 @@ def test_the_start_gets_the_users_proxy_and_only_named_secrets():
     assert (variables.withheld, variables.masked("its-value proxy-word")) == (["DATABASE"], "*** ***")
 
 
-async def test_a_redirect_is_followed_and_a_failed_request_is_an_error():
+async def test_a_request_waits_for_the_load_and_follows_a_redirect_but_must_succeed():
     started = AsyncMock()
-    started.send.side_effect = [Response(307, location="http://localhost/a/"), Response(500, b"broken")]
+    started.send.side_effect = [Response(503), Response(307, location="http://localhost/a/"), Response(500, b"broken")]
     with pytest.raises(ModelFailed, match=r"500 \(broken\)"):
         await Warming(started, 60, print, print, str).send([WarmRequest("POST", "/a", {})])
     assert started.send.call_args.args[0].target == "/a/"
