@@ -92,11 +92,11 @@ class Project:
         if self.found.runtime != WEB:
             if any(one.target for one in requests):
                 raise InvalidArgument(
-                    f"a model of kind {self.found.runtime} has no routes: give --warm an input, as JSON or as @FILE"
+                    f"a model of kind {self.found.runtime} has no routes: give `--warm` an input, as JSON or as @FILE"
                 )
             return requests
         if not route and not all(one.target for one in requests):
-            raise InvalidArgument("the app declares no route: begin each request of --warm as in 'POST /predict ...'")
+            raise InvalidArgument("the app declares no route: begin each request of `--warm` as in 'POST /predict ...'")
         return [replace(one, target=one.target or route) for one in requests]
 
     def example_requests(self) -> list[WarmRequest]:

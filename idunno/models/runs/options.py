@@ -52,7 +52,7 @@ class ProjectOptions:
     apt: tuple[str, ...] = ()
     """These two are for a Dockerfile that idunno writes."""
     fetch: bool | None = None
-    """Whether its downloads are fetched anew, or dropped. None: it keeps the serving version's."""
+    """Whether its downloads are fetched again, or dropped. None: it keeps the serving version's."""
     warm: tuple[str, ...] = ()
     """The requests for that start. They imply `fetch`."""
     warm_folder: Path | None = field(default=None, compare=False)

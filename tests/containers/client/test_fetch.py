@@ -11,6 +11,7 @@ import ssl
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -21,7 +22,6 @@ from idunno.client.fetching import warming
 from tests.cluster.harness import Cluster, free_ports, until
 from tests.cluster.users import log_in
 from tests.containers.engine import web_image_with, write_files
-from tests.containers.test_stored_images import page_at
 
 APP = """
 import json, os, pathlib, threading, urllib.request
@@ -221,7 +221,7 @@ def test_apply_fetches_once_and_an_export_has_the_files(client, call, hub, proje
     assert (call(), call("/lazy", b"photo")) == ('["old", "1"]', '"old"')
 
 
-def test_an_archive_without_python_is_fetched_and_restored_from_a_backup(engine, hub, tmp_path):
+def test_an_archive_without_python_is_fetched_and_restored_from_a_backup(engine, call, hub, tmp_path):
     start = "test -f /www/w.pt || wget -Y off -O /www/w.pt $HF_ENDPOINT/w.pt; httpd -f -p 127.0.0.1:$PORT -h /www"
     tag = engine.build("without-python", f"FROM busybox\nVOLUME /www\nCMD {start}\n")
     archive = engine.save(tag, tmp_path / "saved.tar", "oci-archive")
@@ -231,13 +231,18 @@ def test_an_archive_without_python_is_fetched_and_restored_from_a_backup(engine,
         client.deploy("kept", f"image:{archive}", warm="GET /w.pt")
         old.command("snapshot", backup, "--with-files")
     assert not re.search("without-python|building-", engine.podman("images"))
+
+    def weights():
+        with suppress(OSError):  # it is starting
+            return call("/w.pt", base=f"http://{address}/web/kept")
+
     new = Cluster(1)
     new.configure("n1", http=address)
     with new:
         new.down()
         new.command("restore", backup)
         new.up()
-        assert until(lambda: page_at(f"http://{address}/web/kept/w.pt"), "the app") == "old"
+        assert until(weights, "the app").startswith("old")
         assert new.json("deploy", "kept", f"image:{archive}")["state"] == "deployed"
     assert hub.paths == ["/w.pt"]
 

@@ -76,7 +76,7 @@ def test_every_output_option_has_its_short_form() -> None:
 
 
 def test_an_unknown_short_option_names_the_long_one(idunno: Terminal) -> None:
-    assert "try --web or --workers or --weight;" in idunno("deploy", "digits", "m.onnx", "-w", "2").error
+    assert "try --web or --warm or --workers or --weight;" in idunno("deploy", "digits", "m.onnx", "-w", "2").error
     assert "write --" not in idunno("status", "-x").error
     assert "write --" in idunno("get", "-copy.txt", "local").error
 

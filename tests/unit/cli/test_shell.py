@@ -84,7 +84,7 @@ def test_commands_and_short_names_are_offered_with_what_they_do() -> None:
 
 
 def test_options_and_their_values_are_offered() -> None:
-    assert texts("deploy --w") == ["--web", "--workers", "--weight"]
+    assert texts("deploy --w") == ["--web", "--warm", "--workers", "--weight"]
     assert "--json" in texts("ls --")
     assert texts("token new --role ") == ["node", "admin", "user", "reader"]
     assert texts("grep x --level w") == ["warning"]

@@ -30,6 +30,6 @@ def texts(node: ast.AST) -> Iterator[str]:
 def test_no_error_speaks_of_an_option_outside_a_whole_command(part: str) -> None:
     for path in Path(idunno.__file__).parent.joinpath(part).rglob("*.py"):
         for text in texts(ast.parse(path.read_text())):
-            if "containers" in (path.stem, path.parent.name) and re.fullmatch("--[a-z-]+", text):
+            if {"containers", "fetching"} & {path.stem, path.parent.name} and re.fullmatch(r"--[a-z-]+(=\S+)?", text):
                 continue  # no message, but a word such as an engine's argument
             assert not re.search(r"(?<!-)--[a-z]", re.sub("`[^`]*`", "", text)), f"{path}: {text}"
