@@ -2,9 +2,9 @@
 
     python bench/tunnels.py [--mib 2048] [--sockets 1000]
 
-Growth is a process's peak resident memory during a case, above what it had before the first case. The
-baseline is the same image with `podman run --network host`. It needs what `scripts/test --containers`
-installs, and exits with 1 if a process of idunno grows by more than the target.
+Growth is a process's peak resident memory during a case, above what it had before the first one.
+The baseline is the same image with `podman run --network host`. It needs what `scripts/test
+--containers` installs, and exits with 1 if a process of idunno grows by more than the target.
 """
 
 from __future__ import annotations

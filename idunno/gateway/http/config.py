@@ -29,6 +29,8 @@ UNSENT_S: Final = 30.0
 LINGER_S: Final = 2.0
 """How long the rest of a refused request is read and discarded. If the connection were closed at
 once, the client's kernel would discard the response too."""
+UPLOAD_LINGER_S: Final = 30.0
+"""The same for a web app's large upload. Many clients read nothing until they have sent all."""
 LAST_REQUEST_S: Final = 0.25
 """How long a stopping server leaves idle connections open. A busy client's next request is on its
 way, and can only be told to use another connection by a response."""

@@ -55,6 +55,7 @@ class Connection(asyncio.Protocol):
         self._unsent_bytes: int | None = None  # the write buffer's size while writing is paused
         self._is_closing = False  # no more requests are taken
         self._has_unread = False  # the remainder of a refused request may still arrive
+        self._has_unread_upload = False  # that remainder is of a web app's large upload
         self._is_half_closed = False
         self._prefix_sent: Request | None = None  # the first byte of its response has been sent
         self._streaming: Request | None = None  # the headers of its streamed response have been sent
@@ -464,6 +465,7 @@ class Connection(asyncio.Protocol):
     def _stop_reading(self) -> Request:
         """Discard whatever else arrives. Returns the incoming request, which is the last one."""
         request = self._cut_off_incoming()
+        self._has_unread_upload = request.upload is not None and FOR_APP in request.headers
         self._body_parts = []
         self._waits_for_room = self._owes_continue = False
         self._is_closing = self._has_unread = True
@@ -518,7 +520,7 @@ class Connection(asyncio.Protocol):
         if self._has_unread and not self._is_half_closed and self._transport.can_write_eof():
             self._since = self.site.now
             self._transport.write_eof()
-        else:
+        elif self._is_half_closed or not self._has_unread_upload:  # TLS has no half-close
             self._transport.close()
 
     def refusal(self, error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -554,8 +556,10 @@ class Connection(asyncio.Protocol):
             allowed = config.SLOW_S + self._body_bytes / config.BODY_BYTES_PER_S
             if waited > allowed and not self._waits_for_room:
                 self._fail(TooSlow(f"the request did not arrive within {allowed:.0f} s"))
-        elif not self._in_flight and waited > (config.LINGER_S if self._is_closing else config.IDLE_S):
-            self._transport.close()
+        elif not self._in_flight:
+            linger_s = config.UPLOAD_LINGER_S if self._has_unread_upload else config.LINGER_S
+            if waited > (linger_s if self._is_closing else config.IDLE_S):
+                self._transport.close()
 
 
 def _body_too_large() -> TooLarge:

@@ -23,7 +23,8 @@ from idunno.models.starts.volumes import unmounted
 
 _NEEDS_SHELL: Final = re.compile(r"[$`|&;<>*?~#\n]|^\s*(\w+=|\(|exec\s)")
 _KEEPS_SESSIONS: Final = ("streamlit", "gradio")
-_IMPORTS_GRADIO: Final = re.compile(r"(?m)^\s*(import|from) gradio\b")
+_IMPORTS_GRADIO: Final = re.compile(r"(?m)^\s*(import ([\w. ]+, *)*|from )gradio\b")
+_STARTS_STREAMLIT: Final = re.compile(r"\bstreamlit run\b")
 
 
 class ContainerStart:
@@ -66,6 +67,8 @@ class ContainerStart:
     def session_framework(self) -> str:
         """The name of a framework that keeps its users' sessions in one process, or ""."""
         programs = {posixpath.basename(word) for step in self._steps() for word in step.words[:3]}
+        if any(_STARTS_STREAMLIT.search(" ".join(step.words)) for step in self._steps()):  # behind any launcher
+            return "Streamlit"
         is_written = self._build is not None and self._build.written is not None
         own = () if is_written else self.variables  # ours are set for any package that is installed
         for name in _KEEPS_SESSIONS:
@@ -112,9 +115,13 @@ class ContainerStart:
 
     def _modules(self) -> Iterator[tuple[str, str]]:
         """The name and text of each module that the server imports."""
-        if self._build is not None and self._commands:
-            folder = self._build.project.folder
-            modules, _ = folder.imported(self._commands[0].file)
+        if self._build is None:
+            return
+        folder = self._build.project.folder
+        scripts = [word for step in self._steps() for word in step.words if word.endswith(".py")]
+        files = [self._commands[0].file] if self._commands else [file_of(folder, self._recipe, one) for one in scripts]
+        for file in filter(None, files):
+            modules, _ = folder.imported(file)
             yield from ((name, folder.text(name)) for name in modules)
 
     def _of_image(self) -> Iterator[str]:

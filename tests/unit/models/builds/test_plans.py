@@ -147,3 +147,19 @@ def test_what_cannot_apply_is_refused(path, options, message):
     write_files(Path(), files)
     with pytest.raises(idunno.InvalidArgument, match=message):
         idunno.plan_deploy("app", path, **options)
+
+
+@pytest.mark.parametrize(
+    ("command", "code", "expected"),
+    [
+        ("python app.py", "import os, gradio as gr\ngr.Blocks().launch()", "Gradio"),
+        ("uv run --frozen app.py", "import gradio\ngradio.Blocks().launch()", "Gradio"),
+        ("python3 -u -m app", "from gradio import Blocks\nBlocks().launch()", "Gradio"),
+        ("poetry run python app.py", "import gradio\ngradio.Blocks().launch()", "Gradio"),
+        ("conda run -n ui python -m streamlit run app.py", "import streamlit", "Streamlit"),
+        ("python app.py", "import gradio_client", ""),
+    ],
+)
+def test_a_framework_with_sessions_is_recognised(command: str, code: str, expected: str) -> None:
+    version = version_of({"Dockerfile": f"FROM python\nCOPY . .\nCMD {command}", "app.py": code})
+    assert version.run_files.launch.container.framework == expected

@@ -2,6 +2,7 @@
 
 import select
 import socket
+import ssl
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
@@ -15,10 +16,12 @@ from idunno.gateway.channels import inbound, outbound
 from idunno.gateway.channels import tunnels as channel_tunnels
 from idunno.gateway.control.messages import AppHost
 from idunno.gateway.http import config, uploads
+from idunno.gateway.http.tls import own_context
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.server import HttpServer
 from idunno.ipc import tunnels
+from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.packets import Packets, pair
 from idunno.models.signature import Signature
 from idunno.runner.web.server import WebServer
@@ -162,6 +165,25 @@ def test_uploads_arrive_whole_or_get_an_early_response(site):
     ):
         threads.submit(wire.socket.sendall, b"x" * 30 * MIB)
         assert wire.response() == (200, "x" * 30 * MIB)
+
+
+def test_tls_carries_a_socket_and_an_early_response(site):
+    listener, tls = socket.create_server(("127.0.0.1", 0)), ssl._create_unverified_context()
+    site.port = listener.getsockname()[1]
+    site.app.wait(site.server.listen(listener, own_context()[0]))
+    with site.greeted(tls=tls) as one:
+        one.socket.sendall(bytes(200_000))
+        assert one.file.read(200_000) == bytes(200_000)
+    assert upload(site.port, "/web/m/refuse", 60, tls=tls) == (413, "too much")
+
+
+@pytest.mark.parametrize(("kind", "credit", "size"), [("data", 0, MIB), ("credit", MIB, 0), ("socket", 0, 0)])
+def test_a_process_is_held_to_its_window(kind, credit, size):
+    sent, received = [], []
+    table = channel_tunnels.ProcessTunnels(lambda frame, data: sent.append(frame.kind))
+    table.open(TunnelFrame(1, "socket"), lambda frame, data: received.append(frame.kind))
+    table.deliver(TunnelFrame(1, kind, credit), bytes(size))
+    assert (sent[-1], received, table.receivers) == ("abort", ["abort"], {})
 
 
 def test_requests_around_an_upload_keep_their_order(site):
