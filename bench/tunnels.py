@@ -22,8 +22,8 @@ from online_load import HttpCluster
 
 from idunno.base.open_files import raise_limit
 from tests.containers.engine import web_image_with, write_files
-from tests.containers.test_tunnels import ports_of
-from tests.support.websockets import MIB, WebSocket, checksum, upload
+from tests.support.tunnels.client import MIB, WebSocket, checksum, upload
+from tests.support.tunnels.ports import ports_of
 
 TARGET_MB = 100
 IDLE_S = 10

@@ -16,7 +16,7 @@ import requests
 from tests.browser.chromium import Chromium, Page
 from tests.cluster.harness import CommandFailed
 from tests.containers.engine import web_image_with, write_files
-from tests.containers.test_tunnels import ports_of
+from tests.support.tunnels.ports import ports_of
 
 GRADIO = """
 import pathlib, zlib

@@ -1,33 +1,19 @@
 """A container's WebSockets and large uploads, through both nodes."""
 
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
-from tests.cluster.harness import until
 from tests.containers.engine import write_files
-from tests.support import tunnel_app
-from tests.support.websockets import WebSocket, checksum, upload
-
-
-class Ports(NamedTuple):
-    holder: int
-    other: int
-
-
-def ports_of(cluster, model):
-    """The HTTP ports of the node that runs the model, and of one that does not."""
-    (holder,) = next(row["workers"] for row in cluster.json("models") if row["model"] == model)
-    until(lambda: all(member["http"] for member in cluster.members()), "the gateways")
-    ports = {member["name"]: int(member["http"].rpartition(":")[2]) for member in cluster.members()}
-    return Ports(ports.pop(holder), ports.popitem()[1])
+from tests.support.tunnels import server
+from tests.support.tunnels.client import WebSocket, checksum, upload
+from tests.support.tunnels.ports import ports_of
 
 
 @pytest.mark.core
 def test_tunnels_work_until_their_key_or_process_ends(cluster, python311, tmp_path):
     dockerfile = f"FROM {python311}\nCOPY server.py .\nCMD python server.py $PORT\n"
-    write_files(tmp_path, {"Dockerfile": dockerfile, "server.py": Path(tunnel_app.__file__).read_text()})
+    write_files(tmp_path, {"Dockerfile": dockerfile, "server.py": Path(server.__file__).read_text()})
     cluster.command("deploy", "live", str(tmp_path), "--container", timeout_s=300)
     ports, key = ports_of(cluster, "live"), cluster.json("token", "new", "--http", "live")
     assert upload(ports.holder, "/web/live/", 70, is_chunked=True) == (200, checksum(70))

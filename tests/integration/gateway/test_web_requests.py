@@ -17,13 +17,12 @@ from msgspec.structs import replace
 from idunno.base.errors import ConnectionLost, DeadlineExceeded, Exhausted, ModelFailed, NotReady
 from idunno.gateway.channels import outbound
 from idunno.gateway.channels.web_steps import WebSteps
-from idunno.gateway.control.messages import ChannelFree, Demands, Predict, Predicted, encode, from_gateway
+from idunno.gateway.control.messages import ChannelFree, Demands, Predicted
 from idunno.gateway.inference.core.request import Body, ModelRoute, Stopping
 from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.ipc.control import Load
-from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Packets
 from idunno.models.hosted.web import BODY_BYTES_MAX, REQUESTS_MAX, WebRequest
 from idunno.models.kinds.folders import ENTRY
@@ -37,6 +36,7 @@ from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.model_processes import ModelProcesses
 from idunno.worker.hosting.runner import ProcessRole
 from idunno.worker.hosting.warm_runners import WarmRunners
+from tests.integration.gateway.nodes import Nodes
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Request, has_replica, invite, world
 
@@ -71,29 +71,15 @@ class Client(WebClientRequest):
         return self
 
 
-class Site:
+class Site(Nodes):
     """Clients call the gateway `here`, and the processes are `there`. It plays their nodes."""
 
     def __init__(self, folder, stack, here, there):
         self.folder, self.stack, self.here, self.there = folder, stack, here, there
         self.service = InferenceService(here.dispatcher, time.monotonic)
-        self.channels, self.printed, self.to_node, self.faults, self.routes = ProcessChannels(), [], [], [], {}
+        self.channels, self.printed, self.routes = ProcessChannels(), [], {}
         self.channels.log_of = lambda *_: self.printed.extend
-        for one, other in {here: there, there: here}.items():
-            asyncio.get_running_loop().add_reader(one.node.fileno(), self._relay, one, Outbox(other.node.try_send))
-            stack.callback(asyncio.get_running_loop().remove_reader, one.node.fileno())
-
-    def _relay(self, source, outbox):
-        packet = source.node.receive()
-        match message := from_gateway(packet.head):
-            case Predict() if self.faults:
-                source.tell(replace(self.faults.pop(), id=message.id))
-            case Predict():
-                outbox.put(packet.head, [bytes(packet.data)])
-            case Predicted():
-                outbox.put(encode(replace(message, worker="n2")), [bytes(packet.data)])
-            case _:
-                self.to_node.append(message)
+        super().__init__(stack, here, there)
 
     async def start(self, version=1, route="/predict", toml="", **fields):
         folder = self.folder / f"v{version}"

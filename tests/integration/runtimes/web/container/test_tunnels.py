@@ -3,6 +3,7 @@
 import select
 import socket
 import ssl
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ from idunno.gateway.control.messages import AppHost
 from idunno.gateway.http import config, uploads
 from idunno.gateway.http.tls import own_context
 from idunno.gateway.inference.core.request import ModelRoute
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.server import HttpServer
 from idunno.ipc import tunnels
@@ -27,9 +29,9 @@ from idunno.models.signature import Signature
 from idunno.runner.web.server import WebServer
 from idunno.wire.http_keys import hash_key
 from tests.cluster.harness import until
-from tests.integration.gateway.test_web_requests import Site
-from tests.support import tunnel_app
-from tests.support.websockets import MIB, WebSocket, Wire, checksum, pieces, upload
+from tests.integration.gateway.nodes import Nodes
+from tests.support.tunnels import server
+from tests.support.tunnels.client import MIB, WebSocket, Wire, checksum, pieces, upload
 from tests.unit.gateway.fake_replicas import has_replica, invite, world
 from tests.unit.gateway.protocols.web.front import KEY
 
@@ -46,7 +48,8 @@ class Served:
         self.app, self.keys, self.hosts = app, Keys(), HostNames()
         self.here = await stack.enter_async_context(world())
         self.there = self.here if way == "local" else await stack.enter_async_context(world())
-        self.service = Site(None, stack, self.here, self.there).service
+        Nodes(stack, self.here, self.there)
+        self.service = InferenceService(self.here.dispatcher, time.monotonic)
         self.channel, runners = map(stack.enter_context, pair())
         context = SimpleNamespace(signature=SIGNATURE, observer=None)
         self.runner = WebServer(app, Packets(runners), Mock(), context, Mock())
@@ -105,7 +108,7 @@ def site(load, way, monkeypatch):
     monkeypatch.setattr(config, "BODY_BYTES_MAX", MIB)
     monkeypatch.setattr(config, "SWEEP_S", 0.02)
     monkeypatch.setattr(channel_tunnels, "DRAIN_S", 0.02)
-    app, served, stack = load(("-S", "-P", tunnel_app.__file__), route="").web, Served(), AsyncExitStack()
+    app, served, stack = load(("-S", "-P", server.__file__), route="").web, Served(), AsyncExitStack()
     app.wait(served.start(app, way, stack))
     until(lambda: way != "link" or has_replica(served.here), "the link")
     yield served
