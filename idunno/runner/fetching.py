@@ -25,7 +25,7 @@ from idunno.formats.detection import kind_of_name
 from idunno.ipc.control import WORKING_FOLDER, Answer
 from idunno.ipc.masking import Mask
 from idunno.models.fetched.start_messages import Command, IsDownloading, LoadProject, Reply, RunPython, Send, line_of
-from idunno.models.hosted.downloads import OFFLINE_VARIABLE
+from idunno.models.hosted.downloads import ONLINE_VARIABLES
 from idunno.models.hosted.web import WEB, WebRequest, path_and_query
 from idunno.models.kinds import import_object
 from idunno.models.timeouts import TIMEOUT_MAX_S
@@ -45,7 +45,6 @@ COLLECT: Final = "idunno.runtimes.web.common.responses:collect"
 SHOWN_MAX: Final = 2_000
 """Of an error or a response."""
 ANY_PATH: Final = "only a container may write to a fixed path: use a relative one, or `--container`"
-ONLINE: Final = dict.fromkeys((OFFLINE_VARIABLE, "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE"), "0")
 
 
 class Project:
@@ -81,7 +80,7 @@ class Project:
             use_fetched_files(self._home, self._folder)
             watch_refusals(str(self._folder), secrets)
         else:
-            keep_caches_in(self._home, self._folder, ONLINE)
+            keep_caches_in(self._home, self._folder, ONLINE_VARIABLES)
             Receipts(self._home, self._folder).record_downloads()
         if PACKAGES in os.environ:
             keep_own_defaults(os.environ[PACKAGES])

@@ -11,7 +11,7 @@ from idunno.client.deploy.checking import Checked
 from idunno.client.deploy.container_choice import path_of
 from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest, Listener
-from idunno.client.fetching.planning import export_at
+from idunno.client.fetching.planning import export_at, was_warmed
 from idunno.models.kinds import kind
 from idunno.models.runs.spec import RecordedFlags, run_spec
 
@@ -29,6 +29,8 @@ async def add_fetched(
             request.project.refuse_for(f"a model of kind {found.runtime}")
         listener.inform(f"a model of kind {found.runtime} downloads nothing, so it keeps no fetched files")
         return source
+    if request.project.fetch and not request.project.warm and await was_warmed(client, request.model):
+        listener.warn("warning: the last fetch had warm requests: repeat its `--warm`, or their downloads are dropped")
 
     # These would slow other deploys.
     from idunno.client.containers.progress import Progress

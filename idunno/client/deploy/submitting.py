@@ -106,6 +106,7 @@ def _message(plan: VersionPlan, upload: Upload) -> DeployModel:
         fingerprint=fingerprint_with(provisions.fingerprint(source.fingerprint), request.needs, provisions.access),
         followed=source.resolved.followed,
         is_unattended=source.resolved.is_unattended,
+        knows_fetched=True,
     )
 
 

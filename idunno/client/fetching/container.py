@@ -100,7 +100,8 @@ class LocalContainer:
         return ["--network=host"]
 
     async def _create(self, network: Sequence[str], variables: Mapping[str, str]) -> None:
-        """Values are in no argument, which every user of this machine could read."""
+        """A secret is in no argument, which every user of this machine could read. The project's
+        variables are not in the engine's environment, where they would configure the engine."""
         scratch, command = self._settings.scratch, self._container.command
         file = scratch / "variables"
         options = [f"--name={self._name}", "--pull=never", "--no-healthcheck", "--log-driver=none", *network]
@@ -110,11 +111,14 @@ class LocalContainer:
         if command:
             options.append(f"--entrypoint={command[0]}")
         with_lines = {name: value for name, value in variables.items() if not value.isprintable()}
-        lines = [name if name in with_lines else f"{name}={value}" for name, value in variables.items()]
+        plain = self._settings.spec.variables
+        inherited = {name: value for name, value in with_lines.items() if plain.get(name) != value}
+        options += [f"--env={name}" if name in inherited else f"--env={name}={plain[name]}" for name in with_lines]
+        lines = [f"{name}={value}" for name, value in variables.items() if name not in with_lines]
         reference = await self._reference()
         try:
             file.write_bytes("\n".join([*lines, ""]).encode())
-            await self._run("create", *options, reference, *command[1:], variables=with_lines)
+            await self._run("create", *options, reference, *command[1:], variables=inherited)
         finally:
             file.unlink(missing_ok=True)
         if given := self._given_files():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
@@ -27,6 +27,7 @@ from idunno.models.fetched.archives import Added, FetchedFiles, write_archives
 from idunno.models.fetched.fitting import hash_of
 from idunno.models.fetched.record import Index
 from idunno.models.fetched.selection import is_download, select
+from idunno.models.fetched.staleness import app_files
 from idunno.models.fetched.warm import PAGE
 from idunno.models.images.archive import SavedImage
 from idunno.models.timeouts import LOAD_S
@@ -43,8 +44,9 @@ class Fetch:
         self._requests, self._examples = project.requests(), project.example_requests()
         self._repeatable = [one for one in project.downloads if one.code]
         self._has_script = project.framework == "Streamlit"
+        self._is_warmed = bool(project.options.warm or project.found.run_files.toml.example)
         self._rules = project.rules()
-        self._variables = start_variables(project.spec, project.options.env_file, os.environ)
+        self._variables = start_variables(project.spec, project.options.env_file, os.environ, self._requests)
         self._certificates = user_certificates(os.environ)
         self._output = deque[str](maxlen=LINES_KEPT)
 
@@ -144,21 +146,29 @@ class Fetch:
         )
         kept, left_out = await in_thread(select, added, rules)
         archives = await in_thread(write_archives, kept, self._scratch)
+        files = {one.path: one.size for one in kept if not one.is_folder}
         index = Index(
             project.is_container,
             archives=tuple(archive.digest for archive in archives),
-            files={one.path: one.size for one in kept if not one.is_folder},
+            files=files,
             places=project.places(),
             downloads=tuple(project.download_hashes()),
             warm=hash_of(project.options.warm),
+            inputs=project.inputs if app_files(files) else {},
         )
+        self._report(index, left_out)
+        return FetchedFiles(index, archives)
+
+    def _report(self, index: Index, left_out: Mapping[str, str]) -> None:
         self._inform(f"fetched {listing.amount(index)}")
         for line in (*listing.kept_lines(index), *listing.left_out_lines(left_out, index)):
             self._inform(line)
         for line in listing.left_out_warnings(left_out, index):
             self._warn(line)
         self._warn_of_lazy_downloads(index)
-        return FetchedFiles(index, archives)
+        named = {one.what for one in self._project.downloads}
+        for line in listing.state_warnings(left_out, index, named, after_requests=self._is_warmed):
+            self._warn(line)
 
     def _warn_of_lazy_downloads(self, index: Index) -> None:
         project = self._project
@@ -166,7 +176,7 @@ class Fetch:
         paths = "\n".join(index.files).replace("--", "/")  # the hub's cache writes ORG--NAME
         unseen = [one for one in project.downloads if not one.code and one.what not in paths]
         unknown = [f"{one.what} ({one.file}, line {one.line})" for one in unseen]
-        if unknown and not (project.options.warm or project.found.run_files.toml.example):
+        if unknown and not self._is_warmed:
             self._warn(f"only the project itself can download {some_of(unknown, 3)}: if that is not listed, {how}")
         elif not index.files:
             self._warn(f"the project has downloaded nothing: if it loads a model at its first use, {how}")

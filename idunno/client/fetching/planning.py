@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.base.errors import IdunnoError, InvalidArgument, PermissionDenied
 from idunno.client.connection.base import Base
 from idunno.client.fetching.stored import has_fetched, index_of, other_fetcher
 from idunno.client.serving.stored import serving_version
-from idunno.models.fetched.fitting import Misfit, check_way
+from idunno.models.fetched.fitting import Misfit, check_way, hash_of
 from idunno.models.fetched.record import FETCHED_SINCE, INDEX_PATH, Index
 from idunno.models.fetched.warm import WarmRequest, warm_requests
 from idunno.models.runs.options import ProjectOptions
@@ -45,6 +46,15 @@ async def earlier_files(
         return Earlier(stored.settings.version, await index_of(client, stored), await other_fetcher(client, stored))
     except PermissionDenied:
         raise PermissionDenied(f"{model} belongs to {stored.owner}: ask for a share, or choose another name") from None
+
+
+async def was_warmed(client: Base, model: str) -> bool:
+    """Whether the serving version's files were fetched with warm requests."""
+    stored = await serving_version(client, model)
+    if stored is not None and has_fetched(stored):
+        with suppress(IdunnoError):  # `--fetch` is the remedy for a lost or damaged index
+            return (await index_of(client, stored)).warm != hash_of(())
+    return False
 
 
 async def check_can_fetch(client: Base, options: ProjectOptions, *, is_unattended: bool) -> None:

@@ -15,6 +15,7 @@ from idunno.models.fetched.fitting import hash_of, places_of
 from idunno.models.fetched.layers import LayerPaths, merged, normal_path, read_paths
 from idunno.models.fetched.record import PROJECT
 from idunno.models.fetched.selection import Rules
+from idunno.models.fetched.staleness import input_hashes
 from idunno.models.fetched.warm import JSON, PAGE, WarmRequest
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
@@ -44,6 +45,16 @@ class Project:
             modules = started_code(self.build).modules
             return downloads_of(Code.in_folder(self.build.project.folder, modules, self.spec.variables))
         return [] if self.is_container else downloads_of(Code.of_version(self.found, self.spec.variables))
+
+    @cached_property
+    def inputs(self) -> dict[str, str]:
+        """As in Index."""
+        if self.build is not None:
+            context = self.build.context
+            return input_hashes({name: context.root / name for name in context.files()}, self.spec.variables)
+        files = {file.name: file.path for file in self.found.files if file.path}
+        image = {"the image": self.found.image.id} if self.found.image else {}
+        return input_hashes(files, self.spec.variables) | image
 
     @cached_property
     def layers(self) -> list[LayerPaths]:

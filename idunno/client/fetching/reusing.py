@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.text import some_of
+from idunno.base.text import one_line, some_of
 from idunno.client.fetching.project import Project
 from idunno.models.fetched import listing
 from idunno.models.fetched.archives import Archive, FetchedFiles
@@ -17,6 +17,7 @@ from idunno.models.fetched.fitting import Misfit, check_places, check_way
 from idunno.models.fetched.layers import digests_of, with_fetched_layers
 from idunno.models.fetched.record import FETCHED_SINCE, INDEX_PATH, PROJECT, Index, index_in
 from idunno.models.fetched.selection import folders_above
+from idunno.models.fetched.staleness import app_files
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
@@ -64,7 +65,19 @@ def new_downloads(project: Project, index: Index) -> list[str]:
     return [f"{one.what} ({one.file}, line {one.line})" for one in calls]
 
 
+def why_outdated(project: Project, index: Index) -> str:
+    """Names the files that the app may have made from inputs that have changed; "" if none."""
+    own = _own_files(project)
+    made = [listing.shown(path, index) for path in app_files(index.files) if path not in own]
+    if not made:
+        return ""
+    changed = sorted({one_line(name) for name, _ in index.inputs.items() ^ project.inputs.items()})
+    return f"{some_of(made, 3)} may be out of date after the change of {some_of(changed, 3)}" if changed else ""
+
+
 def reuse_warnings(project: Project, index: Index) -> Iterator[str]:
+    if why := why_outdated(project, index):
+        yield f"the fetched {why}: if one depends on the other, add `--fetch`"
     if new := new_downloads(project, index):
         yield f"the code now downloads {some_of(new, 3)}, which was not fetched: add `--fetch`"
     if own := [listing.shown(path, index) for path in sorted(_own_files(project) & index.files.keys())]:

@@ -52,9 +52,7 @@ async def started_in_sandbox(
             async with asyncio.timeout(settings.timeout_s):
                 await project.load()
         except TimeoutError:
-            raise project.failure(
-                f"it has not started within {settings.timeout_s:g} s; give a longer timeout"
-            ) from None
+            raise ModelFailed(f"it has not started within {settings.timeout_s:g} s; give a longer timeout") from None
         yield project
         await project.stop()  # for its last warnings
 
@@ -107,13 +105,13 @@ class SandboxedProject:
         reply = await self._call(load)
         if reply.error:
             await self.stop()  # for its last lines
-            raise self.failure(reply.error)
+            raise ModelFailed(escaped(reply.error))
 
     async def send(self, request: WarmRequest) -> Response:
         file = request.uploads[0].name if request.uploads else ""
         reply = await self._call(messages.Send(request.method, request.target, request.headers, request.body, file))
         if reply.error:
-            raise self.failure(f"{request}: {reply.error}")
+            raise ModelFailed(escaped(f"{request}: {reply.error}"))
         return Response(reply.status, reply.start, reply.location)
 
     async def run_python(self, code: str) -> str:
@@ -133,9 +131,6 @@ class SandboxedProject:
                 "if that is a download, remove it from the project"
             )
         return await asyncio.to_thread(added_to, self._home, self._given())
-
-    def failure(self, why: str) -> ModelFailed:
-        return ModelFailed(escaped(why))
 
     def _given(self) -> set[str]:
         files = [PurePosixPath(PROJECT, name) for name in self._plan.files]
@@ -166,7 +161,7 @@ class SandboxedProject:
                 with suppress(ConnectionError, ValueError, msgspec.DecodeError):  # the helper knows why
                     return await self._reply()
                 await asyncio.wait([self._ending], timeout=EXIT_S)
-            raise self.failure(await self.stop())
+            raise ModelFailed(escaped(await self.stop()))
 
     async def _reply(self) -> Reply:
         """Shows the size of the downloads meanwhile, since not every library does."""

@@ -6,7 +6,7 @@ import base64
 import json
 import re
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -16,16 +16,17 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.dockerfiles.index_access import credentials_in
+from idunno.models.fetched.warm import WarmRequest
+from idunno.models.hosted.downloads import ONLINE_VARIABLES
 from idunno.models.runs.spec import RunSpec
 from idunno.models.starts.credentials import is_credential
 
 RARE_CHARS: Final = 8
 """A shorter value may be in weights by chance."""
 SECRET_CHARS_MIN: Final = 4
-OFFLINE_VARIABLES: Final = ("HF_HUB_OFFLINE", "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE")
 _ROUTE: Final = re.compile(r"(?i:(https?|all)_proxy)|HF_ENDPOINT")
 _OF_THE_USER: Final = re.compile(
-    rf"{_ROUTE.pattern}|(?i:no_proxy)|DO_NOT_TRACK|HF_HUB_(?!CACHE|OFFLINE|TOKEN|ENABLE_HF_TRANSFER)\w+"
+    rf"{_ROUTE.pattern}|(?i:no_proxy)|DO_NOT_TRACK|HF_HUB_(?!CACHE|OFFLINE|\w*(TOKEN|KEY|SECRET|PASSWORD)|ENABLE_HF_TRANSFER)\w+"
 )
 """The exceptions are a folder, a credential and a package of this machine."""
 _LOOPBACK: Final = re.compile(r"(?i)(^|://|@)(localhost|127\.[0-9.]+|\[::1\])(:|/|$)")
@@ -47,7 +48,9 @@ class StartVariables:
         return text
 
 
-def start_variables(spec: RunSpec, env_file: Path | None, environment: Mapping[str, str]) -> StartVariables:
+def start_variables(
+    spec: RunSpec, env_file: Path | None, environment: Mapping[str, str], requests: Sequence[WarmRequest] = ()
+) -> StartVariables:
     """No client can read a cluster's secrets, so those of `--secret` come from `environment`.
     Raises InvalidArgument, OSError."""
     access = spec.flags.access
@@ -55,9 +58,10 @@ def start_variables(spec: RunSpec, env_file: Path | None, environment: Mapping[s
     in_file = read_env_file(env_file) if env_file else {}
     in_file = {name: value for name, value in in_file.items() if name in access.env_file}
     named = {name: environment[name] for name in access.secrets if name in environment}
-    values = {**of_user, **spec.variables, **in_file, **named, **dict.fromkeys(OFFLINE_VARIABLES, "0")}
+    values = {**of_user, **spec.variables, **in_file, **named, **ONLINE_VARIABLES}
 
     credentials = [*named.values(), *(value for name, value in in_file.items() if is_credential(name, value))]
+    credentials += [value for request in requests for value in request.credentials()]
     credentials += list(credentials_in(" ".join([*of_user.values(), *credentials])))
     rare = {form for value in credentials if len(value) >= RARE_CHARS for form in _forms(value)}
     ordinary = {value for value in credentials if len(value) >= SECRET_CHARS_MIN}

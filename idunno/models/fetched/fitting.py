@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.fetched.record import Index
+from idunno.models.hosted.downloads import CACHE_VARIABLES
 
-_NAMES_A_CACHE: Final = re.compile(
-    r"HOME|NLTK_DATA|EASYOCR_MODULE_PATH|(XDG_CACHE|HF|TORCH|KERAS|SENTENCE_TRANSFORMERS|U2NET|DEEPFACE|TTS)_HOME"
-    r"|(HF_\w+|HUGGINGFACE_HUB|TRANSFORMERS|TIKTOKEN|TFHUB|FASTEMBED)_CACHE(_DIR|_PATH)?"
-)
+_NAMES_A_CACHE: Final = ("HOME", "NLTK_DATA", *CACHE_VARIABLES)
 
 
 class Misfit(Exception):
@@ -28,7 +25,7 @@ class Misfit(Exception):
 
 def places_of(variables: Mapping[str, str], directory: str, user: str = "") -> dict[str, str]:
     """As in Index."""
-    places = {name: value for name, value in variables.items() if _NAMES_A_CACHE.fullmatch(name)}
+    places = {name: value for name, value in variables.items() if name in _NAMES_A_CACHE}
     return places | {"the working directory": directory, "the image's USER": user}
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from idunno.base.text import one_line, some_of
 from idunno.models.fetched import selection
 from idunno.models.fetched.record import PROJECT, Index
+from idunno.models.fetched.staleness import app_files
 from idunno.models.hosted.downloads import RECEIPTS
 from idunno.models.kinds import size_text
 
@@ -17,6 +19,7 @@ LINES_MAX: Final = 20
 _ONE_DOWNLOAD: Final = re.compile(
     r"(.*?/)?((models|datasets|spaces)--[^/]+|nltk_data/\w+/[^/]+|site-packages/[^/]+|torch/hub/(?!checkpoints)[^/]+)/"
 )
+_MODEL_PART: Final = re.compile(r"(config|token|vocab|merges|labels|model|weights)[^/]*$|\.(bin|zip|t?gz|tar)$")
 
 
 def amount(index: Index) -> str:
@@ -59,10 +62,31 @@ def left_out_warnings(left_out: Mapping[str, str], index: Index) -> Iterator[str
             f"workers will lack {_some(in_volume, index)}, because nothing in a volume is fetched: "
             "keep the downloads outside the volume"
         )
-    if with_secret := [path for path in downloads if left_out[path] == selection.SECRET]:
+    with_weights = {posixpath.dirname(path) for path in index.files if selection.is_download(path)}
+    beside_weights = [path for path in left_out if posixpath.dirname(path) in with_weights]
+    if with_secret := [path for path in (*downloads, *beside_weights) if left_out[path] == selection.SECRET]:
         yield (
             f"workers will lack {_some(with_secret, index)}, because of a secret's value in it: "
             "if they need it, fetch without that secret"
+        )
+
+
+def state_warnings(
+    left_out: Mapping[str, str], index: Index, named: Collection[str], *, after_requests: bool
+) -> Iterator[str]:
+    """About files that may be the app's state. `named`: the files that its code downloads."""
+    unknown = [path for path in app_files(index.files) if posixpath.basename(path) not in named]
+    state = [path for path in unknown if not selection.is_download(path) and not _MODEL_PART.search(path)]
+    databases = [path for path in left_out if left_out[path] == selection.DATABASE]
+    if state and databases:
+        yield (
+            f"workers get {_some(state, index)} without {_some(databases, index)}: "
+            "if they belong together, put both into a volume"
+        )
+    elif state and after_requests:
+        yield (
+            f"every process will start with {_some(state, index)}: "
+            "if that is data from these requests and no download, put it into a volume"
         )
 
 

@@ -33,6 +33,13 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     places: dict[str, str] = {}  # the settings that decide where the project looks for them
     downloads: tuple[str, ...] = ()  # a hash of each download call in the source
     warm: str = ""  # a hash of the warm requests, which may have credentials
+    # If the app has written files of its own: a hash of each variable, and of each file and folder
+    # at the project's top, from which it may have made them.
+    inputs: dict[str, str] = {}
+
+    def __post_init__(self) -> None:
+        if self.archives and not self.files:  # any user's deploy keeps an index without files
+            raise ValueError("it has archives, but lists no files")
 
     @property
     def size(self) -> int:

@@ -105,7 +105,7 @@ def is_download(path: str) -> bool:
 
 
 def _why_not(one: Added, rules: Rules) -> str:
-    if one.path.endswith((".incomplete", ".partial")):
+    if one.path.endswith((".incomplete", ".partial", ".part")):
         return UNFINISHED
     if not _OF_A_REPOSITORY.search(one.path) and not _WEIGHTS.search(one.path):
         for why, pattern in _BY_NAME.items():
@@ -121,8 +121,9 @@ def _why_not(one: Added, rules: Rules) -> str:
 
 
 def _has_secret(one: Added, rules: Rules) -> bool:
-    if any(value in one.path or value in one.link for value in rules.secrets):
-        return not _OF_A_REPOSITORY.search(one.path)
+    is_in_name = any(value in one.path or value in one.link for value in rules.secrets)
+    if is_in_name and not _OF_A_REPOSITORY.search(one.path):
+        return True
     may_be_settings = one.size <= SETTINGS_BYTES_MAX and not is_download(one.path)
     values = [*rules.secrets, *(rules.ordinary_secrets if may_be_settings else ())]
     if not values or not _contains(one, [value.encode(errors="surrogateescape") for value in values]):

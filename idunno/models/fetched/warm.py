@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote, urlencode
+from urllib.parse import parse_qsl, quote, urlencode
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.starts.credentials import is_credential
 
 PAGE: Final = "page"
 """In place of a request: the user opens the app's page."""
@@ -23,6 +24,8 @@ UPLOAD_BYTES_MAX: Final = 60 * 10**6
 JSON: Final = "application/json"
 _LINE: Final = re.compile(r"(?is)(?:(GET|POST|PUT|PATCH|DELETE|HEAD)\s+)?(/\S*)\s*(.*)")
 _HEADER: Final = re.compile(r"""([A-Za-z][A-Za-z0-9-]*): ?(?:"([ !#-~]*)"|'([ -&(-~]*)'|([!-~]+))(?:\s+|$)""")
+_KEY: Final = re.compile(r"[\w.-]{16,}")
+"""Unlike the values in `max_tokens=1000&keyword=password`."""
 _OF_THE_SENDER: Final = ("content-length", "transfer-encoding", "connection")
 _FORMS: Final = """write 'GET /path', 'POST /path {"q": "hi"}', 'POST /path name=value file=@photo.jpg', or page"""
 
@@ -40,6 +43,15 @@ class WarmRequest:
     def __str__(self) -> str:
         """Without the parts that may have credentials."""
         return f"{self.method} {self.target.partition('?')[0]}" if self.target else "the input"
+
+    def credentials(self) -> list[str]:
+        """Those in its headers and its query, without a scheme such as Bearer."""
+        query = [field for field in parse_qsl(self.target.partition("?")[2]) if _KEY.fullmatch(field[1])]
+        return [
+            value.rpartition(" ")[2]
+            for name, value in (*self.headers.items(), *query)
+            if name in ("authorization", "cookie") or is_credential(name.upper().replace("-", "_"), value)
+        ]
 
 
 def warm_requests(texts: Sequence[str], folder: Path) -> list[WarmRequest]:

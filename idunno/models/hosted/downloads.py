@@ -9,10 +9,13 @@ FETCHED_VARIABLE: Final = "IDUNNO_FETCHED"
 """It is set in the processes of a version that has fetched files: to "1", or to the hosts that
 their libraries still probe."""
 OFFLINE_VARIABLE: Final = "HF_HUB_OFFLINE"
+ONLINE_VARIABLES: Final = dict.fromkeys((OFFLINE_VARIABLE, "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE"), "0")
+"""For the start with a network."""
 CACHE_VARIABLES: Final = (
     *("HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_DATASETS_CACHE", "HF_MODULES_CACHE", "HF_ASSETS_CACHE"),
     *("TRANSFORMERS_CACHE", "SENTENCE_TRANSFORMERS_HOME", "TORCH_HOME", "XDG_CACHE_HOME", "KERAS_HOME", "U2NET_HOME"),
     *("TFHUB_CACHE_DIR", "TIKTOKEN_CACHE_DIR", "FASTEMBED_CACHE_PATH", "EASYOCR_MODULE_PATH", "HF_XET_CACHE"),
+    *("DEEPFACE_HOME", "TTS_HOME"),
 )
 RECEIPTS: Final = ".cache/idunno/"
 """Below the home, the record of the calls that a worker skips (runner/downloads/repeats.py)."""

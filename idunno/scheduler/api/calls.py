@@ -59,6 +59,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     sealed_env: bytes = b""  # the values of `access.env_file`, from `secret.seal`
     replication: str = ""  # as in ModelRecord; needs state machine version 9
     is_upload: bool = False  # it came over HTTP; the node that receives it says so
+    knows_fetched: bool = False  # if the version lacks the fetched files of the serving one, that is intended
 
     @property
     def is_guarded(self) -> bool:

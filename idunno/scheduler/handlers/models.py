@@ -37,6 +37,7 @@ from idunno.coordinator.state_machine.schema.commands import (
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
+from idunno.models.fetched.record import INDEX_PATH
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig
 from idunno.models.hosted.containers import CONTAINERS_SINCE
@@ -149,6 +150,7 @@ class ModelCalls(Handlers):
                 machine.roster.require_version(since, what)
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
+        _check_keeps_fetched(machine, request)
         needs = self._granted_needs(request.model, request.needs, actor)
         if request.access and request.is_unattended:
             raise PermissionDenied(
@@ -356,6 +358,13 @@ class ModelCalls(Handlers):
         except IdunnoError as error:
             raise Unconfirmed(f"the batch size is set; {request.model} cannot be read: {error}") from None
         return model_info(machine, machine.registry.get(request.model))
+
+
+def _check_keeps_fetched(machine: ClusterStateMachine, request: DeployModel) -> None:
+    """A client of 0.5.0 would drop them without a word. Raises Conflict."""
+    serving = machine.registry.find(request.model)
+    if serving and not request.knows_fetched and any(file.path == INDEX_PATH for file in serving.files):
+        raise Conflict(f"{request.model} has fetched files, which this client would drop: upgrade idunno here")
 
 
 def _is_indirect(request: DeployModel) -> bool:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import msgspec
 import pyarrow as pa
 import pytest
 
 import idunno
-from idunno.base.errors import PermissionDenied
+from idunno.base.errors import Conflict, PermissionDenied
+from idunno.client.deploy import submitting
 from idunno.client.fetching import warming
 from idunno.sandbox.child.confine import why_any_port
 from tests.cluster.harness import Cluster, until
@@ -33,9 +35,11 @@ def test_a_rollback_restores_the_old_weights_and_no_worker_asks_the_hub(tmp_path
     with Hub(tmp_path) as hub, Cluster(1) as cluster, idunno.connect(cluster.directory) as client:
         monkeypatch.setenv("HF_ENDPOINT", hub.url)
         could_reach_hub = {"env": {"HF_ENDPOINT": hub.url}, "network": [hub.server_port]}
-        for weights in ("old", "new"):
+        told = []
+        for weights, warm in (("old", ['["a"]']), ("new", [])):
             hub.commit("org/m", {"weights": weights.encode() * 500_000})
-            client.deploy("m", project, fetch=True, **could_reach_hub)
+            client.deploy("m", project, fetch=True, warm=warm, told=told.append, **could_reach_hub)
+            assert any("repeat its `--warm`" in line for line in told) == (not warm)
             assert client.predict("m", ["a"]).outputs == [weights]
         assert [method for method, path, _ in hub.requests if "/resolve/" in path].count("GET") == 2
         hub.requests.clear()
@@ -47,6 +51,13 @@ def test_a_rollback_restores_the_old_weights_and_no_worker_asks_the_hub(tmp_path
         with log_in(cluster, "ada") as ada, pytest.raises(PermissionDenied, match="fetched files"):
             ada.predictor("m", local=True, trust=True)
         assert hub.requests == []
+
+        message = submitting._message  # as 0.5.0 sends it
+        monkeypatch.setattr(
+            submitting, "_message", lambda *given: msgspec.structs.replace(message(*given), knows_fetched=False)
+        )
+        with pytest.raises(Conflict, match="upgrade idunno"):
+            client.deploy("m", project, fetch=False)
 
         assert list(cluster.directory.glob("n1/fetched/*"))
         client.undeploy("m")

@@ -274,3 +274,8 @@ CMD streamlit run app.py --server.port $PORT --server.address 127.0.0.1
     for name in ("top", "clicked"):
         assert f"  /root/.cache/huggingface/hub/models--org--{name}/ (1.2 MB)" in told
     assert not any(re.search(r"as on a worker|\.pem|to its end", line) for line in told), told
+
+
+def test_a_variable_with_lines_reaches_the_app_and_not_the_engine(client, project):
+    write_files(project, {"app.py": APP.replace("# more", r"assert os.environ['CONTAINERS_CONF'] == 'a\nb'")})
+    client.deploy("built", project, container=True, fetch=True, env={"CONTAINERS_CONF": "a\nb"})

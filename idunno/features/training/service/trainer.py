@@ -183,6 +183,7 @@ class Trainer:
             request=training.training,
             keep_owner=training.keep_owner,
             needs=settings.needs,
+            knows_fetched=True,
         )
         if (old := machine.registry.find(training.model)) is not None:
             request = msgspec.structs.replace(

@@ -14,7 +14,8 @@ from idunno.client.fetching.planning import Earlier
 from idunno.client.fetching.start import Response
 from idunno.client.fetching.variables import start_variables
 from idunno.client.fetching.warming import Warming
-from idunno.models.fetched.record import Index
+from idunno.models.fetched.record import Index, index_in
+from idunno.models.fetched.staleness import input_hashes
 from idunno.models.fetched.warm import WarmRequest
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
@@ -34,7 +35,9 @@ def project(tmp_path):
 def test_the_start_gets_the_users_proxy_and_only_named_secrets():
     spec = run_spec("web", RunFiles.among([]), RecordedFlags(Access(("NAMED",))), ModelConfig(secrets=("DATABASE",)))
     given = {"NAMED": "its-value", "https_proxy": "http://me:proxy-word@127.0.0.1", "HF_HUB_ETAG_TIMEOUT": "9"}
-    others = dict.fromkeys(["DATABASE", "HF_TOKEN", "HF_HOME", "HF_HUB_CACHE", "HF_HUB_OFFLINE"], "1")
+    others = dict.fromkeys(
+        ["DATABASE", "HF_TOKEN", "HF_HUB_API_TOKEN", "HF_HOME", "HF_HUB_CACHE", "HF_HUB_OFFLINE"], "1"
+    )
     variables = start_variables(spec, None, given | others)
     assert {name: value for name, value in variables.values.items() if value != "0"} == given
     assert (variables.withheld, variables.masked("its-value proxy-word")) == (["DATABASE"], "*** ***")
@@ -80,3 +83,37 @@ def test_a_new_download_gets_a_warning(project):
 def test_files_of_another_way_or_user_are_not_kept(project, is_container, user, why):
     with pytest.raises(InvalidArgument, match=f"{why}.*--fetch.*--no-fetch"):
         dry_run(DeployRequest("a", project), project, earlier=Earlier(1, Index(is_container, files={"w": 1}), user))
+
+
+@pytest.mark.parametrize(
+    ("fetched", "file", "text", "is_outdated"),
+    [
+        ("idunno-model/index.faiss", "faq.txt", "new", True),
+        (".cache/app/vectors.npy", "faq.txt", "new", True),
+        ("idunno-model/w.pt", "app.py", APP + "URL = 'https://host/v2/w.pt'", True),
+        ("idunno-model/w.pt", "app.py", APP + "net.save('w.pt')", True),
+        ("idunno-model/w.pt", "app.py", APP + "LIMIT = 2", False),
+        (".cache/huggingface/hub/models--a--b/blobs/1", "faq.txt", "new", False),
+        (".cache/whisper/base.pt", "faq.txt", "new", False),
+    ],
+)
+def test_an_apps_own_file_gets_a_warning_when_its_inputs_change(project, fetched, file, text, is_outdated):
+    (project / "faq.txt").write_text("old")
+    inputs = input_hashes({path.name: path for path in project.iterdir()}, {})
+    earlier = Earlier(1, Index(is_container=False, files={fetched: 1}, inputs=inputs))
+    (project / file).write_text(text)
+    plan = dry_run(DeployRequest("a", project), project, earlier=earlier)
+    assert any("out of date" in text and file in text for text in plan.warnings) == is_outdated
+
+
+def test_the_keys_of_warm_requests_are_secrets():
+    spec = run_spec("web", RunFiles.among([]), RecordedFlags(Access()), ModelConfig())
+    headers = {"authorization": "Bearer first-key", "x-api-key": "second-key"}
+    request = WarmRequest("GET", "/?api_key=the-third-long-key&max_tokens=1000", headers)
+    masked = start_variables(spec, None, {}, [request]).masked
+    assert masked("first-key second-key the-third-long-key 1000") == "*** *** *** 1000"
+
+
+def test_an_index_cannot_hide_its_archives_from_the_check_of_their_user():
+    with pytest.raises(InvalidArgument, match="lists no files"):
+        index_in(b'{"is_container": false, "archives": ["%s"]}' % (b"a" * 64))

@@ -65,3 +65,19 @@ def test_a_large_file_keeps_its_archive_when_others_change(file, tmp_path, monke
     assert first[0] == second[0]
     with tarfile.open(second[1].path) as tar:
         assert tar.getmember("é" * 100).linkname == "w"
+
+
+def test_files_that_may_be_state_get_a_warning():
+    files = dict.fromkeys(["app/history.json", "app/w.pt", "app/config.json", "app/names.txt", f"{HUB}/blobs/1"], 1)
+    index, named = Index(is_container=True, files=files), ["names.txt"]
+    assert not list(listing.state_warnings({}, index, named, after_requests=False))
+    (text,) = listing.state_warnings({}, index, named, after_requests=True)
+    assert "start with /app/history.json:" in text
+    (text,) = listing.state_warnings({"app/a.db": selection.DATABASE}, index, named, after_requests=False)
+    assert "/app/history.json without /app/a.db" in text
+
+
+def test_a_file_with_a_secret_beside_weights_gets_a_warning():
+    index = Index(is_container=True, files={"m/w.pt": 1})
+    (text,) = listing.left_out_warnings({"m/config.json": selection.SECRET, "login.txt": selection.SECRET}, index)
+    assert "will lack /m/config.json," in text
