@@ -191,6 +191,7 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     # If the copies have so many rows, a slow model gets a short check for interacting rows.
     hurried_rows: float = float("inf")
     keys: tuple[str, ...] = ()  # of the folders
+    has_volume: bool = False  # rows may write, so they run only until one shows the outputs' form
 
 
 class Direct(msgspec.Struct, frozen=True, tag="direct"):

@@ -177,6 +177,7 @@ class ModelRunner:
                 case Sample():
                     from idunno.runner.datasets.sampling import Sampler as DatasetSampler
 
+                    request = replace(request, has_volume=bool(self._loaded.volume))
                     return DatasetSampler(self._tasks, self.model(), request).run()
                 case FixOutputs():
                     from idunno.runner.datasets.sampling import fix_outputs
@@ -281,6 +282,7 @@ class ModelRunner:
         self._tasks.sources.close()
         self._model, self._tasks = model, self._new_tasks()
         self._loaded, self.streaks.has_network, self.web = request, request.has_effects, model.inner.web
+        self.streaks.may_write = request.may_write
         if self.web is not None:
             if request.health:
                 self.health_path = HealthPath(self.web, request.health, request.hosts)

@@ -123,6 +123,7 @@ class ChannelOwner(Protocol):
     node: str
     """The name of this node."""
 
+    def has_volume(self, model: str) -> bool: ...
     def on_idle(self, channel: Channel) -> None: ...
     def on_computed(self, channel: LocalChannel, response: BatchResponse) -> None: ...
 
@@ -182,6 +183,8 @@ class Channel:
         return [one for one in self.in_flight if not one.finished] if self._is_retried else []
 
     def _may_retry(self, request: InferenceRequest) -> bool:
+        if self._owner.has_volume(request.model):  # it has no other process
+            return False
         # A stream is not opened twice, because nobody would close the slower one.
         return not request.failed_attempts and not isinstance(request.content, StreamStep | Relayed)
 

@@ -132,7 +132,7 @@ class OutboundPeer:
             return
         self._missed_pings += 1
         if self._missed_pings >= PINGS_MAX or not self.is_connected:
-            kept = {number: one for number, one in self._in_flight.items() if one.in_flight[0].is_unrepeatable}
+            kept = {number: one for number, one in self._in_flight.items() if one.is_unrepeatable}
             if not (kept or self.tunnels.receivers) or self._missed_pings >= PINGS_MAX * PATIENCE_S / SILENT_S:
                 log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
                 self.close()

@@ -13,9 +13,9 @@ from idunno.gateway.channels.channel import Channel, ChannelOwner
 from idunno.gateway.control.messages import Predicted
 from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.replicas import Choice, Replicas
-from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, InferenceRequest
+from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, InferenceRequest, StreamStep
 from idunno.gateway.inference.core.routing import STUCK_MIN_S, PeakLatency
-from idunno.gateway.inference.core.web_calls import AppLost, WebStepRequest
+from idunno.gateway.inference.core.web_calls import NOT_REPEATED, AppLost, WebStepRequest
 from idunno.ipc.inference import BatchRequest, BatchResponse, decode_response
 from idunno.ipc.packets import Bytes
 
@@ -44,6 +44,12 @@ class RemoteChannel(Channel):
         """Whether only this node can serve the batch, because it has the stream."""
         return self.in_flight[0].pin is not None
 
+    @property
+    def is_unrepeatable(self) -> bool:
+        """As in InferenceRequest. So are all rows for a model with a volume."""
+        first = self.in_flight[0]
+        return first.is_unrepeatable if isinstance(first.content, StreamStep) else self._owner.has_volume(first.model)
+
     def is_overdue(self, peak: PeakLatency, now: float, allowed_s: float) -> bool:
         if not self.choice.is_relayed:
             return super().is_overdue(peak, now, allowed_s)
@@ -69,8 +75,9 @@ class RemoteChannel(Channel):
         if predicted.died:
             self.crash_reason = predicted.text
             self._owner.on_death(self, self._clear_batch())
-        elif (predicted.again or refusal is not None) and not predicted.is_unsent and _is_lost(step):
-            self._fail(AppLost(f"node {choice.replica.node} has stopped, or cannot be reached"))
+        elif (predicted.again or refusal is not None) and not predicted.is_unsent and self._is_lost(step):
+            why = f"node {choice.replica.node} has stopped, or cannot be reached"
+            self._fail(AppLost(why if step.web_step else f"{NOT_REPEATED}: {why}"))
         elif predicted.again or refusal is not None:
             self._owner.on_retry(self, self._clear_batch())
         elif error is not None:
@@ -108,8 +115,7 @@ class RemoteChannel(Channel):
                 notes[index] = "; ".join(filter(None, (response.notes.get(index), note)))
         return msgspec.structs.replace(response, notes=response.notes | notes) if notes else response
 
-
-def _is_lost(step: InferenceRequest) -> bool:
-    """Whether it fails with its response. A call that can begin again polls no silent node."""
-    is_poll = step.pin is not None
-    return step.is_unrepeatable or (is_poll and type(step) is WebStepRequest and step.call.may_begin_again)
+    def _is_lost(self, step: InferenceRequest) -> bool:
+        """Whether it fails with its response. A call that can begin again polls no silent node."""
+        is_poll = step.pin is not None
+        return self.is_unrepeatable or (is_poll and type(step) is WebStepRequest and step.call.may_begin_again)

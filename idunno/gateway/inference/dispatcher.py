@@ -12,6 +12,7 @@
 #         batches. The step fails if the process dies. A draining process finishes its streams.
 # Rule 6: a batch that a node refuses, or whose link closes, is queued again. That is no attempt.
 # Rule 7: rules 2, 4 and 5 do not apply to web requests, which overlap (core/web_calls.py).
+# Rule 8: a model with a volume gets no batch again that it may have run.
 from __future__ import annotations
 
 import asyncio
@@ -47,7 +48,7 @@ from idunno.gateway.inference.core.request import (
     digest,
 )
 from idunno.gateway.inference.core.routing import PeakLatency
-from idunno.gateway.inference.core.web_calls import AppLost
+from idunno.gateway.inference.core.web_calls import NOT_REPEATED, AppLost
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
 from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
@@ -235,6 +236,9 @@ class Dispatcher:
 
     # -- called by the channels --------------------------------------------------------------------
 
+    def has_volume(self, model: str) -> bool:
+        return model in self.routes and self.routes[model].has_volume
+
     def on_idle(self, channel: Channel) -> None:
         pool = self._pool(channel.key)
         if not isinstance(channel, LocalChannel):
@@ -285,6 +289,9 @@ class Dispatcher:
             elif request.pin is not None:
                 text = f"the process of model {model} died during this stream"
                 finish(request, ModelFailed(text + _crash_note(reason, request)))
+            elif self.has_volume(model):
+                text = f"{NOT_REPEATED}: the process of model {model} died"
+                finish(request, ModelFailed(text + _crash_note(reason, request)))
             elif request.failed_attempts == 1:
                 self.submit(request)
             else:
@@ -294,9 +301,10 @@ class Dispatcher:
 
     def on_retry(self, channel: Channel, requests: list[InferenceRequest]) -> None:
         self._drop_channel(channel)
+        is_unread_write = isinstance(channel, LocalChannel) and self.has_volume(channel.key[0])
         for request in requests:
             if not request.finished:
-                if request.web_step is not None:
+                if request.web_step is not None or is_unread_write:
                     request.trip = None  # it has had no effect
                 self.submit(request)
 

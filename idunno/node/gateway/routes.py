@@ -136,6 +136,7 @@ class GatewayRoutes:
             signature_pending=signature is None and version.read_task is not None and not version.was_tried,
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
             has_network=bool(ports_of(record)) or record.configured.has_volume,
+            has_volume=record.configured.has_volume,
             may_vary=bool(record.access.secrets or record.custody or record.configured.has_varied),
             is_typed=version.is_typed,
             holders=tuple(ready),

@@ -143,7 +143,8 @@ class Sampler:
             if crashes:  # few rows, and other ones each time
                 rows = min(CAUTIOUS_ROWS, -(-reader.count() // 2))
                 reader.rows = reader.rows[:rows] if crashes == 1 else reader.rows[-rows:]
-            if self._findings.form == "null" or self._probe.row_ns < SLOW_ROW_NS:
+            is_costly = self._request.has_volume or self._probe.row_ns >= SLOW_ROW_NS
+            if self._findings.form == "null" or not is_costly:
                 self._try(path, reader, types)
         if self._plan is not None and len(self._good) > 1 and not spec.per_file and self._model.policy.whole:
             policy = checked_across(self._model, self._policy(self._plan), spec, self._good)
@@ -188,6 +189,8 @@ class Sampler:
             else:
                 if self._findings.form != "null" or rows == total:
                     probe.record(rows, took_us)
+            if probe.rows and self._request.has_volume:
+                break
         return probe
 
     def _time_us(self, path: str, reader: SplitReader, plan: Plan, rows: range) -> int:

@@ -38,7 +38,7 @@ class BatchWatch:
                 self._probe(*self._sample)
         elif self._streaks.succeeded(ROWS, now_s):
             self._streaks.remember(ROWS, fingerprint(message, data), now_s)
-            if len(data) <= SAMPLE_BYTES_MAX and not self._streaks.has_network:  # else a row may have effects
+            if len(data) <= SAMPLE_BYTES_MAX and not self._streaks.may_write:
                 self._sample = message, bytes(data)
 
     def saw_call(self, request: Fingerprint, ending: Ending) -> None:

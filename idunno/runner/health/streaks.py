@@ -71,7 +71,7 @@ class Streaks:
     and the runner's thread share it."""
 
     def __init__(self, report: Callable[[Symptom | None], None]) -> None:
-        self.has_network = False
+        self.has_network = self.may_write = False
         self._report, self._lock = report, threading.Lock()
         self._answered: dict[Route, _Answered] = {}
         self._streaks: dict[Route, _Streak] = {}

@@ -48,6 +48,10 @@ class FirstCalls:
 
     async def call(self, record: ModelRecord, runner: Runner, signature: Signature | None) -> None:
         key, timeout_s = (record.model, record.version), call_timeout_s(signature)
+        if record.configured.has_volume:  # the call might write to it
+            self.failures.pop(key, None)
+            self.skip(key)
+            return
         self._uncalled_ms.pop(key, None)
         try:
             is_called = await _self_test(runner, signature)

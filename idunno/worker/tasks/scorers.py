@@ -83,7 +83,8 @@ class OneModel:
             count = await session.count(file, self._lease.rules, may_plan=self._lease.may_plan)
             rows_max = min(count.queries, CALL_QUERIES)
             has_fixed_size = count.whole_rows or self._api in GENERATING or host.is_stepwise
-            if not has_fixed_size and host.cost.needs_probe(count.queries):
+            may_probe = not has_fixed_size and not host.restarts.settings.volumes  # each row may write
+            if may_probe and host.cost.needs_probe(count.queries):
                 with suppress(ModelFailed):  # the tasks report it
                     for rows in probe.sizes(rows_max):
                         await fetch(count, range(rows))

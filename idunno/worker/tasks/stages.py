@@ -92,6 +92,8 @@ class Stages:
         signatures = [state.host(*step.key).signature for step in pipeline.steps]
         assert all(signatures), "a model that serves has one"
         self._signatures = [replace(one, labels=column_labels(one)) for one in signatures if one]  # as in a gateway
+        # Then each row may write, so none runs only to be timed.
+        self._has_volume = any(state.host(*step.key).restarts.settings.volumes for step in pipeline.steps)
         self._is_whole = False  # the task's rows may affect each other
         self._whole_rows = 0  # as in PlanDone, by the models that were counted so far
 
@@ -115,7 +117,7 @@ class Stages:
         elif total and not self._whole_rows:
             with suppress(ModelFailed):  # the tasks report it
                 await self._pass(file, inputs, range(min(total, WARM_UP_ROWS)))
-                for rows in probe.sizes(min(total, CALL_QUERIES)):
+                for rows in () if self._has_volume else probe.sizes(min(total, CALL_QUERIES)):
                     result, _, largest_bytes = await self._pass(file, inputs, range(rows))
                     probe.record(rows, result.timing.sum_us, max(result.size, largest_bytes))
         plan = encode_plan(counts, bool(self._whole_rows), task_rows)
@@ -239,11 +241,13 @@ class Stages:
                     first_error = first_error or direction.first_error
                     if result.done:
                         probe.record(rows, result.timing.sum_us, largest_bytes)
+                    if self._has_volume and types.outputs != "null":
+                        break
             except RowsInteract as error:
                 raise RowsInteract(INTERACTING) from error
             except (InvalidArgument, ModelFailed) as error:
                 errors.append(error)
-            if types.outputs != "null" and probe.is_slow:
+            if types.outputs != "null" and (probe.is_slow or self._has_volume):
                 break
         if not probe.rows:
             no_output = InvalidArgument(f"no sampled row gets an output; the first fails in {first_error}")

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from idunno.base.errors import ModelFailed
+from idunno.coordinator.state_machine.schema.records import Configured
 from idunno.ipc.control import Replayed
 from idunno.ipc.replay_page import Record
 from idunno.models.signature import Signature
@@ -24,7 +25,7 @@ async def test_rows_without_effects_are_replayed_and_never_quoted(outcome, ports
     monkeypatch.setattr(first_calls, "ports_of", lambda record: ports)
     calls = first_calls.FirstCalls(AsyncMock(return_value=[Record(1, 1, b"Ann")]))
     runner = Mock(self_test=AsyncMock(return_value=False), replay=AsyncMock(side_effect=[outcome]))
-    await calls.call(Mock(model="m", version=1), runner, Signature("python", (), ()))
+    await calls.call(Mock(model="m", version=1, configured=Configured()), runner, Signature("python", (), ()))
     assert (len(calls.failures), len(calls.uncalled())) == (failures, uncalled)
     assert "Ann" not in str(calls.failures)
 
@@ -33,5 +34,15 @@ async def test_rows_without_effects_are_replayed_and_never_quoted(outcome, ports
 async def test_a_crash_counts_only_on_a_row_that_the_version_has_answered(has_answered):
     calls = first_calls.FirstCalls(AsyncMock())
     runner = Mock(alive=False, self_test=AsyncMock(side_effect=ModelFailed("it died")))
-    await calls.call(Mock(model="m", version=1), runner, Signature("python", (), (), answers_synthetic=has_answered))
+    await calls.call(
+        Mock(model="m", version=1, configured=Configured()),
+        runner,
+        Signature("python", (), (), answers_synthetic=has_answered),
+    )
     assert (bool(calls.failures), bool(calls.uncalled())) == (has_answered, not has_answered)
+
+
+async def test_a_version_with_a_volume_is_not_called():
+    calls, runner = first_calls.FirstCalls(AsyncMock()), AsyncMock()
+    await calls.call(Mock(model="m", version=1, configured=Configured(has_volume=True)), runner, None)
+    assert (runner.mock_calls, calls.uncalled()) == ([], [("m", 1)])

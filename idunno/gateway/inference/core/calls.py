@@ -175,7 +175,7 @@ class OpenCall:
             self.keep_s = 2 * self.timeout_s + PAUSE_S  # the trips of a chunk and of the next poll
         else:
             route = calls.backend.routes.get(request.model)
-            self.timeout_s = DEADLINE_S + (0.0 if route is None else route.timeout_s)
+            self.timeout_s = DEADLINE_S + (0.0 if route is None else route.timeout_s + route.restart_s)
             self.keep_s = self.timeout_s + 2 * GRACE_S
         self.id = self.events = self._attempts = 0
         self.note = ""  # on how its input was read, or on a wait for the model to load

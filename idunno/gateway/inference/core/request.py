@@ -20,7 +20,7 @@ from idunno.ipc.inference import BatchRequest, Offer, StreamRequest, WebStep
 from idunno.models import results
 from idunno.models.hosted.routes import ROWS, Route
 from idunno.models.signature import Signature
-from idunno.models.timeouts import TIMEOUT_MAX_S
+from idunno.models.timeouts import LOAD_S, TIMEOUT_MAX_S
 
 if TYPE_CHECKING:
     from idunno.ipc.tunnels import Tunnels
@@ -279,6 +279,9 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """Its responses are kept, to be compared with labels (features/accuracy/)."""
     has_network: bool = False
     """Its answers may change, and its rows may have effects."""
+    has_volume: bool = False
+    """Its only process ends before the next one starts, and no row that it may have run is
+    repeated."""
     may_vary: bool = False
     """Its answers may change with its secrets, or with its name's variables."""
     is_typed: bool = False
@@ -304,14 +307,21 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
         """The longest that the model.toml of a version allows for a call; 0: none specifies it."""
         return max(one.signature.timeout_s if one.signature is not None else 0.0 for one in (self, *self.others))
 
+    @property
+    def restart_s(self) -> float:
+        """How much longer its requests wait, because no process serves while it loads."""
+        if not self.has_volume:
+            return 0.0
+        return LOAD_S if self.signature is None else max(LOAD_S, self.signature.load_timeout_s)
+
 
 def deadline_s(routes: Iterable[ModelRoute | None]) -> float:
     """The default timeout of a request to these models: the usual wait, plus each call timeout that
-    a model.toml sets."""
+    a model.toml sets, plus the restarts of those with a volume."""
     known = [route for route in routes if route is not None]
     if any(route.is_stepwise for route in known):  # each of its steps has a timeout (calls.py)
         return DEADLINE_MAX_S
-    return min(DEADLINE_S + sum(route.timeout_s for route in known), DEADLINE_MAX_S)
+    return min(DEADLINE_S + sum(route.timeout_s + route.restart_s for route in known), DEADLINE_MAX_S)
 
 
 def parts_of(content: PackedRows | Body) -> tuple[bytes | memoryview, ...]:

@@ -40,6 +40,9 @@ class WebResponse(Outputs, frozen=True, gc=False, kw_only=True):
     is_last: bool = True
 
 
+NOT_REPEATED: Final = "the request may have taken effect, and is not repeated"
+
+
 class AppLost(ModelFailed):
     """A process that may have had the request has died, or cannot be reached."""
 
@@ -149,7 +152,7 @@ class WebCall(OpenCall):
         is_lost = isinstance(error, AppLost | Unavailable) or (self.pin and isinstance(error, Exhausted))
         if is_lost and not self.may_repeat:
             cause = "the app's process or node has ended" if isinstance(error, Unavailable) else error
-            return AppLost(f"the request may have taken effect, and is not repeated: {cause}")
+            return AppLost(f"{NOT_REPEATED}: {cause}")
         return error
 
     def _on_event(self, event: WebResponse) -> None:

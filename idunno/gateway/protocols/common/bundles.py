@@ -53,6 +53,8 @@ def open_bundle(leader: HttpPrediction) -> bool:
         return False
     if signature is None or not (signature.batching.is_batched and signature.batching.merged) or content.rows > 1:
         return False
+    if endpoint.route.has_volume:  # rule 3 would repeat its writes
+        return False
     if not SPECIAL_HEADERS.isdisjoint(request.headers) or request.headers.get(b"accept", JSON) not in _ACCEPTS_JSON:
         return False
     row = leader.row_text()

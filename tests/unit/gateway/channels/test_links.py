@@ -11,7 +11,7 @@ from idunno.gateway.channels import outbound
 from idunno.gateway.channels.links import LinkConnection
 from idunno.gateway.control.messages import GetInvitation, Predict, encode, from_gateway
 from idunno.gateway.inference.core.calls import Calls
-from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, deadline_s
 from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Process, Request, World, hang, has_replica, invite, next_of, world
@@ -19,6 +19,7 @@ from tests.unit.gateway.fake_replicas import Process, Request, World, hang, has_
 pytestmark = pytest.mark.real_time
 
 KEY = ("m", 1)
+WITH_VOLUME = ModelRoute(model="m", version=1, state="deployed", holders=("n2",), has_volume=True)
 
 
 @asynccontextmanager
@@ -115,6 +116,30 @@ async def test_what_the_other_node_had_is_asked_again(fault: str, monkeypatch: p
                 "gateway ends": there.dispatcher.inbound.close,
                 "node is removed": lambda: there.dispatcher.inbound.retain_nodes(["n2"]),
             }[fault]()
+        assert await passed_to_node(here) == b"aaaa"
+
+
+@pytest.mark.parametrize("fault", ["process dies", "gateway ends"])
+async def test_rows_that_may_have_written_to_a_volume_are_not_repeated(fault: str, monkeypatch) -> None:
+    async with linked() as (here, there, process):
+        here.dispatcher.change_routes([WITH_VOLUME], [])
+        request = here.submit()
+        await process.next_batch()
+        hang(here, monkeypatch)
+        assert here.dispatcher.load("m").waiting == 0
+        {"process dies": process.die, "gateway ends": there.dispatcher.inbound.close}[fault]()
+        await request.ended()
+        assert "may have taken effect" in str(request.error)
+
+
+async def test_rows_that_a_process_with_a_volume_has_not_read_wait_for_the_next() -> None:
+    assert deadline_s([WITH_VOLUME]) == 150
+    async with linked() as (here, there, process):
+        for one in (here, there):
+            one.dispatcher.change_routes([WITH_VOLUME], [])
+        here.submit(content=b"aaaa")
+        await until(lambda: there.dispatcher.load("m").batches == 1)
+        process.die()
         assert await passed_to_node(here) == b"aaaa"
 
 

@@ -19,7 +19,7 @@ class Process:
     def __init__(self, has_network):
         self.reports = [None]
         self.streaks = Streaks(self.reports.append)
-        self.streaks.has_network = has_network
+        self.streaks.has_network = self.streaks.may_write = has_network
 
     @property
     def is_sick(self):
