@@ -54,7 +54,7 @@ threading.Thread(target=beat, daemon=True).start()
 PACE_S = 0.05
 
 
-def post(address: str, note: str, timeout_s: float = 40) -> dict:
+def post(address: str, note: str, timeout_s: float = 90) -> dict:
     request = urllib.request.Request(f"http://{address}/web/notes/notes/{note}", b"")
     try:
         with urllib.request.urlopen(request, timeout=timeout_s) as response:
@@ -77,6 +77,8 @@ class Drill:
 
     def run(self, *, is_whole: bool = True) -> None:
         steps = [self.change_versions, self.move, self.stop_holder, self.heal_partition, self.leave]
+        if is_whole and not self.image:  # they are slow, and the same for a container
+            steps += [self.start_slowly, self.restart_each_node]
         if is_whole:  # it waits for a lease to run out
             steps.append(self.lose_holder)
         for name, address in self.addresses.items():
@@ -115,8 +117,7 @@ class Drill:
         holder = self.holder()
         for how in (signal.SIGTERM, signal.SIGKILL):
             with self.writing(without=holder) as failures:
-                os.kill(self.cluster.pid(holder), how)
-                until(lambda: find_holder(self.cluster.directory / holder) is None, "the node's end")
+                self.end_node(holder, how)
                 self.wait_for_alarm(holder)
                 self.cluster.start_node(holder)
             assert how == signal.SIGKILL or not failures, failures
@@ -127,6 +128,8 @@ class Drill:
         with self.writing():
             self.switch.cut_off(holder)
             self.wait_for_alarm(holder)
+            with pytest.raises(OSError, match=r"50[23]"):
+                post(self.addresses[Path(self.beside(holder)).name], "cut-off")
             with pytest.raises(CommandFailed, match=f"idunno remove {holder}"):
                 self.cluster.command("volume", "restore", "notes", where=self.beside(holder))
             self.switch.cut_off("")
@@ -139,6 +142,24 @@ class Drill:
             assert "has moved" in self.cluster.command("leave", holder, where=self.beside(holder), timeout_s=180)
         assert not failures, failures
         self.retire(holder)
+
+    def start_slowly(self) -> None:
+        with self.writing() as failures:
+            self.deploy("time.sleep(35)")  # longer than the timeout of a request without a volume
+            self.deploy("3")
+        assert not failures, failures
+
+    def restart_each_node(self) -> None:
+        """As in a rolling upgrade."""
+        holder = self.holder()
+        for name in self.addresses:
+            with self.writing(without=name) as failures:
+                self.end_node(name, signal.SIGTERM)
+                self.cluster.start_node(name)
+                where = str(self.cluster.directory / name)
+                self.cluster.command("status", "--check", "--wait", "60", where=where, timeout_s=90)
+            assert not failures, failures
+        assert self.holder() == holder
 
     def lose_holder(self) -> None:
         """The worst case: it is only cut off, and its clients still reach it."""
@@ -200,6 +221,10 @@ class Drill:
     def beside(self, name: str) -> str:
         """The directory of another node."""
         return str(self.cluster.directory / next(one for one in self.addresses if one != name))
+
+    def end_node(self, name: str, how: int) -> None:
+        os.kill(self.cluster.pid(name), how)
+        until(lambda: find_holder(self.cluster.directory / name) is None, "the node's end")
 
     def retire(self, name: str) -> None:
         self.cluster.kill(name, missing_ok=True)

@@ -6,6 +6,7 @@ import os
 import select
 import socket
 import threading
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -13,11 +14,11 @@ from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import Cluster, free_ports
 
 HOST = "127.0.0.1"
+SWITCH_HOST = "127.0.0.2"
 
 
 class Switch:
-    """Each node advertises a port of the switch. Links between gateways do not pass it, so a node
-    that is cut off may still get requests from all."""
+    """Each node advertises the switch's address, so the links between gateways pass it too."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._cut_off, self._is_closed = cluster, "", False
@@ -25,11 +26,12 @@ class Switch:
         self._listeners: dict[socket.socket, str] = {}
         self._datagrams: dict[str, socket.socket] = {}
         for name in cluster.names():
-            port = free_ports(1)
-            self._listeners[socket.create_server((HOST, port))] = name
+            port, gateway_port = self._ports[name], free_ports(1)
+            for one in (port, gateway_port):
+                self._listeners[socket.create_server((SWITCH_HOST, one))] = name
             self._datagrams[name] = socket.socket(type=socket.SOCK_DGRAM)
-            self._datagrams[name].bind((HOST, port))
-            cluster.configure(name, advertise=f"{HOST}:{port}")
+            self._datagrams[name].bind((SWITCH_HOST, port))
+            cluster.configure(name, advertise=f"{SWITCH_HOST}:{port}", gateway_port=gateway_port)
         self._thread = threading.Thread(target=self._serve, daemon=True)
         self._thread.start()
 
@@ -57,7 +59,7 @@ class Switch:
                     self._datagrams[senders[port]].sendto(data, (HOST, self._ports[target]))
 
     def _relay(self, inbound: socket.socket, target: str) -> None:
-        with suppress(OSError), inbound, socket.create_connection((HOST, self._ports[target])) as outbound:
+        with suppress(OSError), inbound, socket.create_connection((HOST, inbound.getsockname()[1])) as outbound:
             ends, other = (self._sender_of(inbound), target), {inbound: outbound, outbound: inbound}
             for one in other:
                 one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -68,13 +70,26 @@ class Switch:
                     other[ready].sendall(data)
 
     def _sender_of(self, inbound: socket.socket) -> str:
-        """The node whose process has the other end."""
-        ends = [f"0100007F:{address[1]:04X}" for address in (inbound.getpeername(), inbound.getsockname())]
+        """The node whose process or gateway has the other end."""
+        ends = [_as_in_proc(*inbound.getpeername()), _as_in_proc(*inbound.getsockname())]
         rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
         links = [f"socket:[{row[9]}]" for row in rows if row[1:3] == ends]
         for name in self._ports:
-            for descriptor in Path(f"/proc/{running_pid(self._cluster.directory / name)}/fd").glob("*"):
+            for descriptor in _descriptors(running_pid(self._cluster.directory / name)):
                 with suppress(OSError):
                     if os.readlink(descriptor) in links:
                         return name
         return "a client"
+
+
+def _as_in_proc(host: str, port: int) -> str:
+    return f"{socket.inet_aton(host)[::-1].hex().upper()}:{port:04X}"
+
+
+def _descriptors(pid: int | None) -> Iterator[Path]:
+    """Those of the process and its descendants."""
+    with suppress(OSError):
+        yield from Path(f"/proc/{pid}/fd").glob("*")
+        for children in Path(f"/proc/{pid}/task").glob("*/children"):
+            for child in children.read_text().split():
+                yield from _descriptors(int(child))
