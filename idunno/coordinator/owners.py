@@ -82,8 +82,10 @@ def reserved_owners(machine: ClusterStateMachine) -> list[UserRecord]:
 
 
 def always_reserved(machine: ClusterStateMachine) -> list[UserRecord]:
-    """The reservations without which a new cluster would delete secrets, or give hosts away."""
+    """The reservations without which a new cluster would delete secrets, or give hosts or volumes
+    away."""
     guarded = {one.model for one in machine.configs.records() if one.config.secrets or one.config.hosts}
+    guarded |= {volume.model for volume in machine.volumes.records()}
     owners = {owner for model, owner in model_owners(machine).items() if model in guarded}
     owners |= {record.owner for record in machine.registry.all_versions() if record.custody}
     owners |= set(machine.configs.claims().values())

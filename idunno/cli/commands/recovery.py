@@ -72,7 +72,7 @@ def recover(
             _show(report)
             if report.always_reserved:
                 note(
-                    f"{some_of(report.always_reserved, SHOWN_MAX)} own settings such as secrets or hosts, so these "
+                    f"{some_of(report.always_reserved, SHOWN_MAX)} own settings such as secrets, hosts or volumes, so these "
                     "names are reserved: `idunno token new --role user --name NAME` lets one log in"
                 )
             free = [name for name in report.owners if name not in report.always_reserved]
@@ -116,6 +116,8 @@ def _show(report: Report) -> None:
         note("these nodes are a majority: start them, and they continue as before; all logins stay valid")
     if report.gone:
         note(f"out of the cluster: {', '.join(report.gone)}")
+    for model in report.volumes_gone:
+        note(f"warning: no survivor holds the volume of {model}, so it loses all writes since its last copy")
     if report.users:
         note(f"must log in again: {', '.join(report.users)}")
     if report.blocks_unnamed:

@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, with_leap
 from idunno.coordinator.state_machine.state.roster import TOKEN_KEPT_MS, TOKENS_MAX
+from idunno.coordinator.state_machine.volume_changes import check_removal
 
 
 def _genesis(machine: MachineState, command: c.Genesis, caller: Caller) -> Done:
@@ -37,6 +38,7 @@ def _set_presence(machine: MachineState, command: c.SetPresence, caller: Caller)
 
 def _remove_node(machine: MachineState, command: c.RemoveNode, caller: Caller) -> Done:
     def remove() -> Done:
+        check_removal(machine, command.node)
         machine.roster.remove_node(command.node)
         machine.emit(e.RosterChanged())
         for model in machine.registry.remove_node(command.node, machine.roster.name):

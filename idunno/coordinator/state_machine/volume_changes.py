@@ -178,6 +178,14 @@ def _check_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -
 # -- moves -----------------------------------------------------------------------------------------
 
 
+def check_removal(machine: MachineState, node: NodeId) -> None:
+    """A volume may have reached the node while it was leaving. Raises Conflict."""
+    for volume in machine.volumes.held_by(node):
+        if volume.is_open and node in machine.roster.present_nodes():
+            name = volume.holder_name
+            raise Conflict(f"{name} is running, and holds the volume of {volume.model}: `idunno leave {name}` moves it")
+
+
 def _move(machine: MachineState, command: v.MoveVolume, caller: Caller) -> Done:
     volume, target = _current(machine, command), machine.roster.node(command.node).node
     if target == volume.target:

@@ -60,6 +60,7 @@ class Move(msgspec.Struct, frozen=True):
     epoch: int  # as the caller saw it, so that a retry does not move it twice
     request: str
     node: str = ""  # "": the scheduler chooses
+    wait_s: float = 600.0  # so long, a client does not repeat the call
 
 
 class Restore(msgspec.Struct, frozen=True):
@@ -67,6 +68,7 @@ class Restore(msgspec.Struct, frozen=True):
     request: str
     copy: int = 0  # 0: the last one
     dry_run: bool = False
+    wait_s: float = 600.0  # as in Move
 
 
 class Delete(msgspec.Struct, frozen=True):

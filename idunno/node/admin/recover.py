@@ -83,6 +83,7 @@ class Report(msgspec.Struct, frozen=True):
     users: list[str]  # who must log in again, or needs a new key
     owners: list[str] = []  # the names that own something, and are not revoked
     always_reserved: list[str] = []  # those of them whose names are reserved without --reserve-names too
+    volumes_gone: list[str] = []  # the models whose volumes are on no survivor
 
 
 @dataclass(slots=True)
@@ -225,6 +226,7 @@ async def _report(
         users=[user.name for user in machine.roster.users() if user.fingerprint],
         owners=[user.name for user in reserved_owners(machine)],
         always_reserved=[user.name for user in always_reserved(machine)],
+        volumes_gone=[one.model for one in machine.volumes.records() if one.is_open and one.holder not in given],
     )
 
 

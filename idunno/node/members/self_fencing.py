@@ -23,6 +23,7 @@ from idunno.base.errors import Conflict, Corrupt, IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.node.directory.identity import BOOT_FILE
+from idunno.sandbox.volumes.layout import FILES, RELEASED, VOLUMES
 
 log = logging.getLogger("idunno.node")
 
@@ -47,11 +48,18 @@ def has_left(directory: Path) -> bool:
 
 def left_message(name: str, cluster: str, directory: str | Path) -> str:
     """The last line that a node reports when it is no longer a member, with the next step."""
+    volumes = Path(directory, VOLUMES)
+    first = f"save the files in {volumes}, which may be newer than any copy; then " if _has_unmoved(volumes) else ""
     return (
-        f"node {name} has left cluster {cluster[:8]} or was removed from it: delete {directory}, "
+        f"node {name} has left cluster {cluster[:8]} or was removed from it: {first}delete {directory}, "
         "or let it join again with its blocks: "
         f"`idunno join ADDRESS --token TOKEN --dir {directory} --adopt`"
     )
+
+
+def _has_unmoved(volumes: Path) -> bool:
+    marks = (files.with_name(RELEASED) for files in volumes.glob(f"*/{FILES}"))
+    return any(not mark.exists() or not mark.stat().st_size for mark in marks)
 
 
 class SelfFencing:

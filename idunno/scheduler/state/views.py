@@ -172,6 +172,8 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
     if still and record.configured.has_volume:
         outage += f"; if it has damaged the volume, `idunno volume show {record.model}` lists a copy from before"
+    elif record.configured.has_volume and record.before == NEVER_SERVED and record.version > 1:
+        outage += f"; if an earlier attempt has filled its volume wrongly, run `idunno volume delete {record.model}`"
     return f"no worker could set it up{still}: {_group_by_status((name, error) for name, _, error in details)}{outage}"
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
+from idunno.coordinator.owners import always_reserved
 from idunno.coordinator.state_machine.job_targets import resolve_name
 from idunno.coordinator.state_machine.permissions import may_read, may_read_block
 from idunno.coordinator.state_machine.schema import commands as c
@@ -14,6 +15,8 @@ from idunno.features.volumes.core.problems import volume_problems
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed
 from idunno.models.hosted.volumes import normal_path
+from idunno.node.members.self_fencing import left_message
+from idunno.scheduler.state import views
 from idunno.wire.calls import Actor, Role
 from tests.support.state_machine import (
     ALICE,
@@ -134,6 +137,35 @@ def test_a_move_needs_the_release_and_fences_the_old_holder(world):
     assert moves.why_move(world.machine, volume(world), lambda version: [N3]), "nothing was written there"
     world.do(v.MoveVolume(*now(world), N3), SYSTEM)
     assert (volume(world).holder, volume(world).source_copy) == (N3, last)
+
+
+def test_a_node_that_got_a_volume_while_it_was_leaving_stays(world):
+    with pytest.raises(Conflict, match="holds the volume of m"):
+        world.do(c.RemoveNode(N1), ROOT)
+
+
+def test_a_removed_holder_is_told_to_save_its_files(tmp_path):
+    (tmp_path / "volumes/m.1.1/files").mkdir(parents=True)
+    assert "save the files" in left_message("n1", "cluster", tmp_path)
+    (tmp_path / "volumes/m.1.1/released").write_text("3")
+    assert "save the files" not in left_message("n1", "cluster", tmp_path)
+
+
+def test_a_recovery_does_not_free_the_name_of_a_volumes_owner(world):
+    world.do(change("volume"))
+    assert [user.name for user in always_reserved(world.machine)] == ["alice"]
+
+
+def test_only_a_name_that_never_served_is_told_to_start_over(world):
+    def reason(one):
+        deploy(one, NO_ACCESS, ready=False)
+        version = one.machine.volume_versions("m")[0].version
+        one.do(c.ReportWorker("m", version, N1, "no such file", is_final=True), SYSTEM)
+        return views._model_reason(one.machine, one.machine.registry.version("m", version))
+
+    new = team(World.newest())
+    new.do(change(volumes=("data",)))
+    assert ["volume delete" in reason(one) for one in (new, new, world)] == [False, True, False]
 
 
 def test_a_failing_copy_calls_a_move_off(world):
