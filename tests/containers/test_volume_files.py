@@ -39,7 +39,7 @@ class App:
         files = {"start": START, "data/starts": "image\n", "state.json": "image"}
         tag = self._engine.build("with-volume", DOCKERFILE.format(user=user), files)
         self._engine.save(tag, self.machine.files / f"{user}.tar").chmod(0o644)
-        self.machine.idunno("deploy", "m", f"image:{FILES}/{user}.tar")
+        self.machine.idunno("deploy", "m", f"image:{FILES}/{user}.tar", "--port", 8080)
 
     def files(self):
         self.machine.as_user("rm", "-rf", f"{HOME}/saved")
