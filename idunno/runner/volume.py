@@ -9,7 +9,7 @@ from idunno.ipc.control import Load
 from idunno.models.kinds import entry_of, kind
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
-from idunno.sandbox.volumes.links import LinkGuard, link_paths
+from idunno.sandbox.volumes.links import LinkGuard, link_paths, watch_links
 
 
 def link_volume(request: Load) -> None:
@@ -22,6 +22,7 @@ def link_volume(request: Load) -> None:
     except OSError as error:
         raise ModelFailed(f"the volume cannot be used: {error}") from None
     LinkGuard(links).install()
+    watch_links(links, Path.home())
 
 
 def _app_sources(folder: Path, launch: Launch) -> list[Path]:

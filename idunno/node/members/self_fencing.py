@@ -59,7 +59,7 @@ def left_message(name: str, cluster: str, directory: str | Path) -> str:
 
 def _has_unmoved(volumes: Path) -> bool:
     marks = (files.with_name(RELEASED) for files in volumes.glob(f"*/{FILES}"))
-    return any(not mark.exists() or not mark.stat().st_size for mark in marks)
+    return not all(mark.exists() for mark in marks)
 
 
 class SelfFencing:

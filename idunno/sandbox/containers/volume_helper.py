@@ -65,6 +65,8 @@ class Jobs:
         for number, chunk in parts.chunks(self._content(), self._part_bytes):
             if number in wanted:
                 sys.stdout.buffer.write(chunk)
+            else:  # an upload waits for the end of its part
+                sys.stdout.buffer.flush()
 
     def unpack(self) -> None:
         """The copy follows the request."""

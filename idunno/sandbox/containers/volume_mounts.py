@@ -19,7 +19,7 @@ from idunno.sandbox.containers.enclosure import VOLUME, Enclosure
 from idunno.sandbox.volumes.layout import VolumeMount
 from idunno.sandbox.volumes.owners import Owner, give_to
 from idunno.sandbox.volumes.places import Places, Warn, code_refusal
-from idunno.sandbox.volumes.replaced_links import WatchedLink
+from idunno.sandbox.volumes.replaced_links import WatchedLink, held
 
 WHOLE: Final = "/.idunno-volume"
 """Where links lead, in the container."""
@@ -131,7 +131,7 @@ class VolumeMounts:
         self._enclosure.podman("cp", "-", f"{creation.NAME}:/", given=archive.getvalue())
         files = self._files_of(creation.NAME)
         return {
-            str(target): WatchedLink(files.find(target.parent) / target.name, place, warn)
+            str(target): WatchedLink(held(files.find(target.parent) / target.name), held(place), warn)
             for target, place in self._links.items()
         }
 

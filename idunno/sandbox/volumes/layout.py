@@ -16,7 +16,7 @@ CLUSTER: Final = "cluster"
 SUBORDINATE: Final = "subordinate"
 """Exists if files may belong to a container's ids."""
 RELEASED: Final = "released"
-"""Has the number of the copy that was made for a move, until a process starts again."""
+"""Exists from the last copy of a move until a process starts again."""
 
 
 class VolumeMount(NamedTuple):

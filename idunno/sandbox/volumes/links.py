@@ -3,14 +3,18 @@ confined, so nothing in the volume can redirect the node."""
 
 from __future__ import annotations
 
+import atexit
+import errno
 import os
 import shutil
+import threading
 from collections.abc import Callable, Sequence
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any
 
 from idunno.ipc import refusals
+from idunno.sandbox.volumes import replaced_links, trees
 from idunno.sandbox.volumes.places import Places, code_refusal, remove
 
 
@@ -45,6 +49,15 @@ def _locate(path: str, places: Places, working: Path, home: Path) -> Path:
     )
 
 
+def watch_links(links: dict[Path, Path], home: Path) -> None:
+    """Save what native code puts in the place of a link, which LinkGuard does not see."""
+    warn = partial(refusals.warn, str(home))
+    watched = [replaced_links.WatchedLink(link, target, warn) for link, target in links.items()]
+    threading.Thread(target=replaced_links.watch, args=[watched], name="volume links", daemon=True).start()
+    for link in watched:
+        atexit.register(link.save_replacement)
+
+
 class LinkGuard:
     """Makes Python's functions that would replace or remove a link act on its target. Apps save a
     file by renaming a new one over it, and reset an index with `rmtree`."""
@@ -52,19 +65,54 @@ class LinkGuard:
     def __init__(self, links: dict[Path, Path]) -> None:
         self._links = links
         self._names = {link.name for link in links}
+        self._emptied: set[Path] = set()  # targets that the app has not created again
 
     def install(self) -> None:
-        for name in ("rename", "replace", "remove", "unlink"):
-            setattr(os, name, self._on_targets(getattr(os, name)))
-        vars(os)["mkdir"] = self._making(os.mkdir)
-        vars(shutil)["rmtree"] = self._emptying(shutil.rmtree)
+        vars(os).update(
+            rename=self._renaming(os.rename),
+            replace=self._renaming(os.replace),
+            remove=self._removing(os.remove),
+            unlink=self._removing(os.unlink),
+            mkdir=self._making(os.mkdir),
+        )
+        vars(shutil).update(rmtree=self._emptying(shutil.rmtree), move=self._moving(shutil.move))
 
-    def _on_targets(self, original: Callable[..., None]) -> Callable[..., None]:
-        @wraps(original)
-        def call(*paths: Any, **options: Any) -> None:
-            original(*(self._target(path, options) or path for path in paths), **options)
+    def _renaming(self, rename: Callable[..., None]) -> Callable[..., None]:
+        """A file beside the link may be on another disk than its target."""
+
+        @wraps(rename)
+        def call(src: Any, dst: Any, **options: Any) -> None:
+            source, target = self._target(src, options) or src, self._target(dst, options)
+            try:
+                rename(source, target or dst, **options)
+            except OSError as error:
+                if error.errno != errno.EXDEV or target is None or not os.path.isfile(source):
+                    raise
+                with trees.closing(os.open(source, os.O_PATH)) as file:
+                    replaced_links.store(target, trees.Found("", os.fstat(file), file))
+                os.unlink(source)
 
         return staticmethod(call)  # as a built-in function, it is not bound when a class holds it
+
+    def _removing(self, unlink: Callable[..., None]) -> Callable[..., None]:
+        @wraps(unlink)
+        def call(path: Any, **options: Any) -> None:
+            unlink(self._target(path, options) or path, **options)
+
+        return staticmethod(call)
+
+    def _moving(self, move: Callable[..., Any]) -> Callable[..., Any]:
+        """A folder takes the place of one that `rmtree` has emptied, and does not go into it."""
+
+        @wraps(move)
+        def call(src: Any, dst: Any, *arguments: Any, **options: Any) -> Any:
+            source, target = self._target(src, {}) or src, self._target(dst, {})
+            if target in self._emptied and _is_empty_folder(target) and os.path.isdir(source):
+                self._emptied.discard(target)
+                target.rmdir()
+            return move(source, dst, *arguments, **options)
+
+        return call
 
     def _emptying(self, rmtree: Callable[..., None]) -> Callable[..., None]:
         """The folder stays, since native code could not create it again through the link."""
@@ -76,6 +124,7 @@ class LinkGuard:
             rmtree(target or path, *arguments, **options)
             if target is not None and was_folder:
                 target.mkdir(exist_ok=True)
+                self._emptied.add(target)
 
         return call
 
@@ -85,7 +134,9 @@ class LinkGuard:
         @wraps(mkdir)
         def call(path: Any, *arguments: Any, **options: Any) -> None:
             target = self._target(path, options)
-            if target is None or not target.is_dir() or any(target.iterdir()):
+            if target is not None and _is_empty_folder(target):
+                self._emptied.discard(target)
+            else:
                 mkdir(target or path, *arguments, **options)
 
         return staticmethod(call)
@@ -94,6 +145,10 @@ class LinkGuard:
         if any(name.endswith("dir_fd") and value is not None for name, value in options.items()):
             return None
         given = Path(os.fsdecode(path))
-        if given.name not in self._names:
+        if given.name not in self._names or not given.is_symlink():
             return None
         return self._links.get(given.parent.resolve() / given.name)
+
+
+def _is_empty_folder(path: Path) -> bool:
+    return path.is_dir() and not any(path.iterdir())

@@ -22,6 +22,8 @@ from idunno.sandbox.volumes.parts import Content
 
 RECENT_NS: Final = 2 * 10**9
 """Some file systems have times in whole seconds."""
+SMALL_BYTES: Final = 16 * 1024**2
+"""A mirror up to this size may use the reserve."""
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -86,8 +88,9 @@ class Mirror:
 
     def _copy(self, found: trees.Found, name: str) -> None:
         self._index.unlink(missing_ok=True)  # it would be wrong if this process died now
+        reserve_bytes = self._reserve_bytes if self.stored_bytes > SMALL_BYTES else 0
         with trees.closing(os.open(self._folder / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)) as file:
-            if shutil.disk_usage(self._folder).free - found.status.st_blocks * 512 < self._reserve_bytes:
+            if shutil.disk_usage(self._folder).free - found.status.st_blocks * 512 < reserve_bytes:
                 raise OSError(errno.ENOSPC, "the disk has no room for a duplicate of its files")
             trees.copy_content(found, file)
             os.utime(file, ns=(0, time.time_ns()))  # finer than the file system's clock

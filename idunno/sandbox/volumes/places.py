@@ -105,8 +105,9 @@ class Places:
     def _fill(self, original: Path, place: Path) -> None:
         """A folder exists already if a path in it was set earlier. It gets what it lacks."""
         if _is_real_folder(place) and self._is_folder(original):
-            for name in os.listdir(original):
-                if not name.endswith(SQLITE_JOURNALS):  # they would damage a database that it has
+            stale = {name + ending for name in os.listdir(place) for ending in SQLITE_JOURNALS}
+            for name in sorted(os.listdir(original), reverse=True):  # a journal before its database
+                if name not in stale:  # it would damage the volume's database
                     self._fill(original / name, place / name)
         elif os.path.lexists(original) and not os.path.lexists(place):
             unfinished = place.with_name(UNFINISHED)

@@ -1,4 +1,4 @@
-"""Saves a file that a container has put in the place of its link, as with `os.replace`."""
+"""Saves a file that an app has put in the place of its link, as with `os.replace`."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ CHECK_S: Final = 0.2
 
 
 class WatchedLink:
-    """Create it before the container starts. It holds both folders, so no link redirects it."""
+    """The link to a place in the volume. Outside the app's sandbox, both paths must be `held`."""
 
     def __init__(self, link: Path, place: Path, warn: Warn) -> None:
-        self._link, self._place, self._warn = _held(link), _held(place), warn
+        self._link, self._place, self._warn = link, place, warn
         self._saved: dict[str, tuple[int, ...]] = {}
         self._warned: set[str] = set()
         self._one_at_a_time = threading.Lock()
@@ -39,7 +39,7 @@ class WatchedLink:
         if consequence not in self._warned:
             self._warned.add(consequence)
             self._warn(
-                f"the app has replaced the volume's file {self._link.name} by a new one, and {consequence}: "
+                f"the app has replaced the volume's path {self._link.name} by a new one, and {consequence}: "
                 "keep it in a folder, and give the volume that folder"
             )
 
@@ -56,18 +56,21 @@ class WatchedLink:
             if not stat.S_ISREG(status.st_mode):
                 raise OSError(errno.EISDIR, "it is no file")
             if _stamp(status) != self._saved.get(ending):
-                _replace(place, trees.Found("", status, descriptor))
+                store(place, trees.Found("", status, descriptor))
                 self._saved[ending] = _stamp(status)
 
 
-def _replace(place: Path, found: trees.Found) -> None:
+def store(place: Path, found: trees.Found) -> None:
+    """Replace the file in the volume by a duplicate of another, atomically."""
     unfinished = place.with_name(f"{UNFINISHED}-{place.name}")
     unfinished.unlink(missing_ok=True)
     with trees.closing(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)) as file:
         trees.copy_content(found, file)
-        os.fchown(file, found.status.st_uid, found.status.st_gid)
+        if found.status.st_uid != os.geteuid():  # the sandbox refuses the call
+            os.fchown(file, found.status.st_uid, found.status.st_gid)
         os.fsync(file)
     unfinished.replace(place)
+    trees.sync(place.parent)
 
 
 def watch(links: Sequence[WatchedLink]) -> None:
@@ -77,7 +80,8 @@ def watch(links: Sequence[WatchedLink]) -> None:
             link.save_replacement()
 
 
-def _held(path: Path) -> Path:
+def held(path: Path) -> Path:
+    """The path through a descriptor of its folder, so that no later link redirects it."""
     return Path(f"/proc/self/fd/{os.open(path.parent, os.O_PATH)}", path.name)
 
 

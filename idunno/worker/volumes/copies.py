@@ -51,7 +51,7 @@ class Copies:
         holding = self._holding
         async with self._one_at_a_time, self._writer.ended(), helper_for(holding.folder.path) as helper:
             copy = await self._store(helper, holding.node.now_ms())
-            await holding.folder.set_mark(RELEASED, str(copy.number if copy else holding.record.source))
+            await holding.folder.add_mark(RELEASED)
             await holding.propose(ReleaseVolume(*holding.epoch, copy))
 
     async def unpack(self, copy: VolumeCopy, helper: Helper) -> None:

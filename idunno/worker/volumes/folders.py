@@ -56,19 +56,32 @@ class VolumeFolder:
     async def exists(self) -> bool:
         return await on_disk(self.files.is_dir)
 
-    async def read_mark(self, name: str) -> str:
-        mark = self.path / name
-        return await on_disk(lambda: mark.read_text() if mark.exists() else "")
+    async def cluster(self) -> str:
+        file = self.path / CLUSTER
+        return await on_disk(lambda: file.read_text() if file.exists() else "")
 
-    async def set_mark(self, name: str, text: str) -> None:
-        if await self.read_mark(name) != text:
-            await on_disk(lambda: trees.write_atomically(self.path / name, text))
+    async def set_cluster(self, cluster: str) -> None:
+        if await self.cluster() != cluster:
+            await on_disk(lambda: trees.write_atomically(self.path / CLUSTER, cluster))
+
+    async def has_mark(self, name: str) -> bool:
+        return await on_disk((self.path / name).exists)
+
+    async def add_mark(self, name: str) -> None:
+        """A mark is an empty file, which also fits on a full disk."""
+        await on_disk((self.path / name).touch)
+        await on_disk(lambda: trees.sync(self.path))
+
+    async def remove_mark(self, name: str) -> None:
+        if await self.has_mark(name):
+            await on_disk((self.path / name).unlink)
+            await on_disk(lambda: trees.sync(self.path))
 
     async def create(
         self, cluster: str, fill: Callable[[Helper], Awaitable[None]] | None, *, in_container: bool
     ) -> None:
         """`fill` unpacks a copy. Without it, the volume is empty."""
-        if await self.read_mark(CLUSTER) == cluster and await self.exists():
+        if await self.cluster() == cluster and await self.exists():
             return
         await self.remove_incomplete()
         await on_disk(lambda: self._begin(cluster, in_container=in_container))
@@ -93,13 +106,13 @@ class VolumeFolder:
 
     async def prepare_start(self, *, in_container: bool) -> None:
         """Call it with the lock."""
-        await self.set_mark(RELEASED, "")
+        await self.remove_mark(RELEASED)
         if in_container:
-            await self.set_mark(SUBORDINATE, "yes")
-        elif await self.read_mark(SUBORDINATE):
+            await self.add_mark(SUBORDINATE)
+        elif await self.has_mark(SUBORDINATE):
             async with helper_for(self.path) as helper:
                 await helper.call("take_back")
-            await on_disk((self.path / SUBORDINATE).unlink)
+            await self.remove_mark(SUBORDINATE)
 
     async def remove(self) -> None:
         await self.remove_incomplete()
@@ -122,7 +135,7 @@ class VolumeFolder:
         self._incomplete.mkdir(0o700)
         trees.write_atomically(self._incomplete / CLUSTER, cluster)
         if in_container:
-            trees.write_atomically(self._incomplete / SUBORDINATE, "yes")
+            (self._incomplete / SUBORDINATE).touch()
 
     def _complete(self) -> None:
         if self.path.exists():  # a restored cluster repeats epochs

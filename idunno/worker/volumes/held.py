@@ -2,6 +2,8 @@
 
 Rule 1: A version keeps its claim between its processes. Only one that comes before it in
         `volume_versions` takes it, so the serving version waits until a new one serves or fails.
+Rule 2: No process runs while the log may say that the folder is missing, since a restore then waits
+        for no lease.
 """
 
 from __future__ import annotations
@@ -19,7 +21,6 @@ from idunno.base.tasks import Tasks, is_set_within
 from idunno.coordinator.state_machine.schema.volumes import OpenVolume, ReportVolume
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
 from idunno.sandbox.host.limits import DISK_RESERVE
-from idunno.sandbox.volumes.layout import CLUSTER
 from idunno.worker.core.process_spec import ProcessSpec
 from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeBusy
@@ -60,8 +61,10 @@ class HeldVolume:
         """Why the version may not start a process; "" if it may."""
         if not self.holding.has_lease:
             return NO_LEASE
+        if self.is_missing or self.holding.record.is_missing:
+            return MISSING
         if not self._is_open:
-            return MISSING if self.is_missing else self._error or "its volume is being prepared"
+            return self._error or "its volume is being prepared"
         if self.holding.record.must_release:
             return "its volume is moving to another node"
         order = self._versions()
@@ -140,13 +143,16 @@ class HeldVolume:
                 cluster, partial(self._copies.unpack, copy) if copy else None, in_container=in_container
             )
             await holding.propose(OpenVolume(*holding.epoch))
-        self.is_missing = not await folder.exists()
-        if self.is_missing:
-            self._is_open = False
+        if not await folder.exists():
+            self.is_missing, self._is_open = True, False
             self.writer.kill_for(MISSING)
             return
+        if self.is_missing or holding.record.is_missing:  # rule 2; this node's log may lag
+            self.writer.kill_for(MISSING)
+            await holding.propose(ReportVolume(*holding.epoch))
+            self.is_missing = False
         if not self._is_open:
-            await folder.set_mark(CLUSTER, cluster)
+            await folder.set_cluster(cluster)
             self._is_open, self._error = True, ""
         self.writer.quota.is_disk_low = await on_disk(lambda: shutil.disk_usage(folder.path).free) < DISK_RESERVE
 

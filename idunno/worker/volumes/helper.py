@@ -47,7 +47,7 @@ class Helper:
 
     async def write(self, data: Buffer) -> None:
         if not self._input.is_closing():
-            self._input.write(data)
+            self._input.write(bytes(data))  # the caller may reuse its buffer before the pipe has all of it
         await self._within(self._input.drain(), JOB_S)
 
     def end_input(self) -> None:

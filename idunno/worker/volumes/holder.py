@@ -15,7 +15,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord
 from idunno.models.hosted.volumes import LEASE_S
-from idunno.sandbox.volumes.layout import CLUSTER, RELEASED
+from idunno.sandbox.volumes.layout import RELEASED
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.folders import Epoch, VolumeFolder, epochs_in
 from idunno.worker.volumes.held import HeldVolume
@@ -103,8 +103,8 @@ class Holder:
         await folder.remove_incomplete()
         if not await on_disk(folder.path.exists):
             return
-        is_ours = await folder.read_mark(CLUSTER) == self._machine.roster.cluster
-        is_released = is_ours and bool(await folder.read_mark(RELEASED))
+        is_ours = await folder.cluster() == self._machine.roster.cluster
+        is_released = is_ours and await folder.has_mark(RELEASED)
         if self._machine.volumes.was_deleted(epoch.id) or (is_released and _has_arrived(epoch, record)):
             await folder.remove()
             log.info("folder of a volume removed", extra={"path": str(folder.path)})

@@ -8,7 +8,7 @@ import idunno
 from tests.cluster.harness import Cluster, free_ports, until
 
 MODEL = """
-import os, pathlib, shutil
+import ctypes, os, pathlib, shutil
 
 def predict(steps: list[str]) -> list[str]:
     return [str(STEPS.get(step, save)(step)) for step in steps]
@@ -22,7 +22,12 @@ def reset(_):
     shutil.rmtree("index")
     os.makedirs("index")
 
+def save_natively(text):
+    pathlib.Path("new.tmp").write_text(text)
+    ctypes.CDLL(None).rename(b"new.tmp", b"state.json")
+
 STEPS = {
+    "native": save_natively,
     "read": lambda _: [os.path.exists("state.json") and open("state.json").read(), *sorted(os.listdir("index"))],
     "fill": lambda _: open("index/large", "wb").write(bytes(2_000_000)),
     "reset": reset,
@@ -63,8 +68,9 @@ def test_files_last_through_failures_and_the_size_limit(tmp_path):
         client.get_volume("m", tmp_path / "saved")
         assert (tmp_path / "saved/index/large").stat().st_size == 2_000_000
         call("reset")
+        call("native")
         client.restart("m")
-        assert "['kept']" in call("read")
+        assert "['native']" in call("read")
 
         client.undeploy("m", delete_volume=True)
         until(lambda: not os.listdir(cluster.directory / "n1/volumes"), "the removal of the folder")

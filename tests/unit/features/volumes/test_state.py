@@ -147,7 +147,7 @@ def test_a_node_that_got_a_volume_while_it_was_leaving_stays(world):
 def test_a_removed_holder_is_told_to_save_its_files(tmp_path):
     (tmp_path / "volumes/m.1.1/files").mkdir(parents=True)
     assert "save the files" in left_message("n1", "cluster", tmp_path)
-    (tmp_path / "volumes/m.1.1/released").write_text("3")
+    (tmp_path / "volumes/m.1.1/released").touch()
     assert "save the files" not in left_message("n1", "cluster", tmp_path)
 
 

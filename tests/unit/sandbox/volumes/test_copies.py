@@ -66,7 +66,9 @@ def test_the_mirror_notices_writes_through_a_mapping_that_has_ended(top, tmp_pat
     assert b"third" in copy
 
 
-def test_the_mirror_drops_removed_files_and_leaves_the_reserve(top, tmp_path):
+def test_the_mirror_drops_removed_files_and_leaves_the_reserve(top, tmp_path, monkeypatch):
+    Mirror(tmp_path / "small", 1 << 60).update(top, None)
+    monkeypatch.setattr(mirror, "SMALL_BYTES", 0)
     with pytest.raises(OSError, match="no room"):
         Mirror(tmp_path / "mirror", 1 << 60).update(top, None)
     local = Mirror(tmp_path / "mirror")

@@ -71,3 +71,10 @@ def test_the_sandbox_has_an_absolute_path_only_after_a_container(top, data):
 def test_a_folder_with_the_app_is_refused(top, data):
     with pytest.raises(OSError, match="own code"):
         link_paths(top, ["data"], data.parent, data.parents[1], [data / "app.py"])
+
+
+def test_a_wider_path_brings_a_journal_only_with_its_database(top, data):
+    Places(top, print).prepare("data/a.db", data / "a.db")
+    for name in ("a.db-wal", "c.db", "c.db-wal"):
+        (data / name).touch()
+    assert sorted(os.listdir(Places(top, print).prepare("data", data).path)) == ["a.db", "b.txt", "c.db", "c.db-wal"]

@@ -1,20 +1,23 @@
-"""Which folders a node removes, and the helper's part in the lease."""
+"""Which folders a node removes, when a process may start, and the node's helper."""
 
 import asyncio
 import signal
+from asyncio.subprocess import PIPE
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+import uvloop
 
 from idunno.base.errors import NoQuorum
 from idunno.base.tasks import kill_process, start_process
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord, VolumeTable
 from idunno.sandbox.volumes.layout import RELEASED
 from idunno.worker.volumes.folders import Epoch, VolumeFolder
-from idunno.worker.volumes.helper import helper_for
+from idunno.worker.volumes.held import MISSING, HeldVolume
+from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holder import Holder
-from idunno.worker.volumes.holding import HolderNode, lease_clock_s
+from idunno.worker.volumes.holding import HolderNode, Holding, lease_clock_s
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 EPOCH = Epoch("a.b", 7, 1)
@@ -24,19 +27,20 @@ ARRIVED = VolumeTable([VolumeRecord("a.b", 7, 2, "other", is_open=True)])
 @pytest.mark.parametrize(
     ("table", "cluster", "released", "stays"),
     [
-        (VolumeTable(deleted=[7]), "ours", "", False),
-        (ARRIVED, "ours", "1", False),
-        (ARRIVED, "ours", "", True),
-        (ARRIVED, "restored", "1", True),
-        (VolumeTable(), "ours", "1", True),
-        (VolumeTable([VolumeRecord("a.b", 7, 2, "other")]), "ours", "1", True),
-        (VolumeTable([VolumeRecord("a.b", 8, 2, "other", is_open=True)]), "ours", "1", True),
+        (VolumeTable(deleted=[7]), "ours", False, False),
+        (ARRIVED, "ours", True, False),
+        (ARRIVED, "ours", False, True),
+        (ARRIVED, "restored", True, True),
+        (VolumeTable(), "ours", True, True),
+        (VolumeTable([VolumeRecord("a.b", 7, 2, "other")]), "ours", True, True),
+        (VolumeTable([VolumeRecord("a.b", 8, 2, "other", is_open=True)]), "ours", True, True),
     ],
 )
 async def test_a_folder_goes_only_after_a_deletion_or_a_finished_move(tmp_path, table, cluster, released, stays):
     folder = VolumeFolder(tmp_path, EPOCH)
     await folder.create("ours", None, in_container=False)
-    await folder.set_mark(RELEASED, released)
+    if released:
+        await folder.add_mark(RELEASED)
     machine = SimpleNamespace(volumes=table, roster=SimpleNamespace(cluster=cluster), is_lost=lambda record: False)
     log = SimpleNamespace(machine=machine, read=AsyncMock(side_effect=[NoQuorum("cut off"), machine]))
     holder = Holder(HolderNode("me", log, None, tmp_path, int))
@@ -66,3 +70,44 @@ async def test_the_helper_ends_the_process_when_a_hanging_node_renews_no_lease(t
     finally:
         kill_process(process)
         await process.communicate()
+
+
+async def test_no_process_starts_while_the_log_says_that_the_folder_is_missing(tmp_path):
+    await VolumeFolder(tmp_path, EPOCH).create("ours", None, in_container=False)
+    machine = SimpleNamespace(
+        volumes=VolumeTable([VolumeRecord(*EPOCH, "me", is_open=True, is_missing=True)]),
+        roster=SimpleNamespace(cluster="ours"),
+        configs=SimpleNamespace(of=lambda model: SimpleNamespace(volume_limit=1)),
+        is_lost=lambda record: False,
+        volume_versions=lambda model: [SimpleNamespace(version=1)],
+    )
+    has_proposed = asyncio.Event()
+
+    async def propose(command, **options):
+        has_proposed.set()
+        raise NoQuorum("cut off")
+
+    holding = Holding(HolderNode("me", SimpleNamespace(machine=machine, propose=propose), None, tmp_path, int), EPOCH)
+    holding.lease_ends_s = lease_clock_s() + 600
+    volume = HeldVolume(holding)
+    await has_proposed.wait()
+    await volume.close()
+    assert volume.obstacle(1) == MISSING
+
+
+def test_a_download_may_reuse_its_buffer_while_the_helper_is_behind():
+    async def pass_on():
+        process = await start_process("cat", stderr=PIPE)
+        helper, buffer = Helper(process), bytearray(len(pieces[0]))
+        reading = asyncio.create_task(helper.read(len(pieces) * len(buffer)))
+        for piece in pieces:
+            buffer[:] = piece
+            await helper.write(memoryview(buffer))
+        helper.end_input()
+        received = await reading
+        await process.communicate()
+        return received
+
+    pieces = [bytes([number]) * 20_000 for number in range(200)]
+    is_intact = uvloop.run(pass_on()) == b"".join(pieces)
+    assert is_intact
