@@ -125,14 +125,15 @@ class TunnelFrame(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag
     """A message of a tunnel (tunnels.py), in either direction. It gets no response."""
 
     tunnel: int
-    kind: Literal["socket", "upload", "data", "credit", "end", "abort", "reset"]
-    """The first two open it. "reset" aborts all that earlier gateways have opened."""
+    kind: Literal["socket", "upload", "data", "credit", "end", "abort", "leave", "reset", "drain"]
+    """The first two open it. "leave" ends a WebSocket with a close frame. The last two are for the
+    process: "reset" aborts the tunnels of earlier gateways, and "drain" ends its heartbeats."""
     credit: Annotated[int, msgspec.Meta(ge=0)] = 0
     process: int = 0  # in the first frame: the number of its channel
 
     @property
     def is_last(self) -> bool:
-        return self.kind in ("end", "abort")
+        return self.kind in ("end", "abort", "leave")
 
 
 class Refusal(msgspec.Struct, frozen=True, gc=False):

@@ -1,7 +1,7 @@
 """Tunnels: the bytes of WebSockets and large uploads, between a gateway and a container's runner.
 
-Rule 1: a tunnel has the number of its web call. The client's gateway opens it, and the frame "end"
-        or "abort" of either side closes it at every hop.
+Rule 1: a tunnel has the number of its web call. The client's gateway opens it, and a last frame
+        of either side closes it at every hop.
 Rule 2: a side sends only while it has credit, which the other returns as it passes the bytes on. So
         no hop ever stops reading a channel or link that others share.
 """
@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Final, Protocol, TypeAlias, cast
 
 from idunno.ipc.inference import TunnelFrame
+from idunno.ipc.websockets import Framing
 
 PIECE_BYTES: Final = 64 * 1024
 """The limit on the data of a frame. It fits into a packet."""
@@ -97,6 +98,9 @@ class Flow:
             owed, self._owed = self._owed, 0
             self._send(TunnelFrame(self.tunnel, "credit", owed))
 
+    def leave(self) -> None:
+        self._send(TunnelFrame(self.tunnel, "leave"))
+
     def close(self, *, is_complete: bool) -> None:
         self._send(TunnelFrame(self.tunnel, "end" if is_complete else "abort"))
 
@@ -104,8 +108,9 @@ class Flow:
 class Splice(asyncio.BufferedProtocol):
     """Joins a WebSocket's connection to its tunnel. The splices of a loop may share `buffer`."""
 
-    def __init__(self, flow: Flow, buffer: memoryview) -> None:
+    def __init__(self, flow: Flow, buffer: memoryview, close_frame: bytes) -> None:
         self._flow, self._buffer = flow, buffer
+        self._close_frame, self._written = close_frame, Framing()
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._is_full = False
         self._deadline: asyncio.TimerHandle | None = None
@@ -115,6 +120,7 @@ class Splice(asyncio.BufferedProtocol):
             return
         if frame.kind == "data":
             self._transport.write(data)
+            self._written.feed(data)
             self._flow.owe(data)
             if not self._is_full:
                 self._flow.return_credit()
@@ -123,11 +129,20 @@ class Splice(asyncio.BufferedProtocol):
             if self._flow.credit > 0:
                 self._transport.resume_reading()
         elif frame.kind == "end":
+            self._close()
+        elif frame.kind == "leave":
             self.shut_down()
         else:
             self.abort()
 
     def shut_down(self) -> None:
+        """The process or a node stops, so both sides get a close frame."""
+        if self._written.may_close and not self._transport.is_closing():
+            self._transport.write(self._close_frame)
+        self._flow.leave()
+        self._close()
+
+    def _close(self) -> None:
         """Close both sides, each after the bytes that are on their way to it."""
         if not self._transport.is_closing():
             self._transport.close()

@@ -354,8 +354,7 @@ class LocalChannel(Channel):
         if response.frame is not None:
             self.web.tunnels.deliver(response.frame, data)
         elif response.calls is not None:
-            if response.has_tunnels:
-                self.web.tunnels.reset_once()
+            self.web.tunnels.on_report(has_tunnels=response.has_tunnels)
             self._owner.on_computed(self, msgspec.structs.replace(response, calls=self.web.with_waits(response.calls)))
         if (step := self.web.pop(response.id, now)) is not None:
             if (trip := step.trip) is not None:

@@ -42,16 +42,24 @@ class ProcessTunnels(Tunnels):
     def __init__(self, write: Receiver) -> None:
         super().__init__(write)
         self._balances: dict[int, _Balance] = {}
-        self._is_reset = False
+        self._is_reset = self._is_overdue = False
         self._drain: asyncio.TimerHandle | None = None
 
-    def reset_once(self) -> None:
+    def on_report(self, *, has_tunnels: bool) -> None:
+        """A web app's process reports while it has requests or tunnels."""
+        if has_tunnels:
+            self._reset_once()
+        if self._is_overdue:  # again, since a handshake may have been on its way
+            self._close_sockets()
+            self._write(TunnelFrame(0, "drain"), b"")
+
+    def _reset_once(self) -> None:
         if not self._is_reset:
             self._is_reset = True
             self._write(TunnelFrame(0, "reset"), b"")
 
     def open(self, first: TunnelFrame, receiver: Receiver) -> None:
-        self.reset_once()
+        self._reset_once()
         self._balances[first.tunnel] = _Balance(first.kind)
         super().open(first, receiver)
 
@@ -84,9 +92,8 @@ class ProcessTunnels(Tunnels):
 
     def _close_sockets(self) -> None:
         for tunnel in [tunnel for tunnel, balance in self._balances.items() if balance.kind == "socket"]:
-            self._close_both_sides(TunnelFrame(tunnel, "end"))
-        self._drain = None
-        self.drain()  # a handshake may still be on its way
+            self._close_both_sides(TunnelFrame(tunnel, "leave"))
+        self._is_overdue = True
 
     def _close_both_sides(self, last: TunnelFrame) -> None:
         self._write(last, b"")

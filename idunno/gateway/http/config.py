@@ -7,6 +7,8 @@ HEAD_BYTES_MAX: Final = 16 * 1024
 """The limit on the request line and headers. Browsers send 1 KB, plus other servers' cookies."""
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
 """Larger inputs are work for a job."""
+CHUNKED_BYTES_MAX: Final = 4 * 1024 * 1024
+"""How much of a chunked body is buffered for a container. It may turn out to have any size."""
 UNREAD_BYTES_MAX: Final = 64 * 1024
 """A refused request keeps its connection if no more than this is left of its body."""
 STRANGER_BYTES_MAX: Final = 1024

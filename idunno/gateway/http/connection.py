@@ -15,6 +15,7 @@ import logging
 import socket
 import struct
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, cast
 
@@ -23,7 +24,7 @@ import httptools
 from idunno.base.errors import DecodeError, Exhausted, IdunnoError, InternalError, InvalidArgument, TooLarge
 from idunno.gateway.http import config, cors, heads
 from idunno.gateway.http.errors import TooSlow
-from idunno.gateway.http.heads import FOR_APP, HEAD_END, HTTP_1_0
+from idunno.gateway.http.heads import FOR_APP, HEAD_END, HTTP_1_0, STREAMS_EARLY
 from idunno.gateway.http.request import JSON, PUBLIC_HOST, REASONS, Handler, Request
 from idunno.gateway.http.site import Site
 from idunno.gateway.http.uploads import BUFFER_BYTES, Upload
@@ -60,6 +61,7 @@ class Connection(asyncio.Protocol):
         self._prefix_sent: Request | None = None  # the first byte of its response has been sent
         self._streaming: Request | None = None  # the headers of its streamed response have been sent
         self._is_chunked = False  # that response
+        self.may_stream: Callable[[], bool] | None = None  # if set, that response is cut off once it says no
         self._deferred: dict[Request, Handler] = {}  # see `defer`
 
     # -- called by the transport -------------------------------------------------------------------
@@ -84,6 +86,7 @@ class Connection(asyncio.Protocol):
         abandoned, self._in_flight = self._in_flight, deque()
         self._body_parts, self._last_parsed, self._prefix_sent, self._streaming = [], None, None, None
         self._deferred.clear()
+        self.may_stream = None
         del self._parser  # it holds this connection, which only the collector would free
         if self._unsent_bytes is not None:
             site.memory.free(self._unsent_bytes)
@@ -122,9 +125,9 @@ class Connection(asyncio.Protocol):
         if self._incoming is None:
             if parsed is not None and not self._is_closing and not self._fed_bytes:
                 heads.cache(parsed, data)
-        elif self._fed_bytes > config.HEAD_BYTES_MAX + (
-            BUFFER_BYTES if self._incoming.upload else 10 * self._body_bytes
-        ):
+            return
+        allowance = BUFFER_BYTES if self._incoming.upload else 10 * self._body_bytes
+        if self._fed_bytes > config.HEAD_BYTES_MAX + allowance:
             self._fail(heads.too_large())  # a line that has not ended yet is in the parser, which has no limits
 
     def eof_received(self) -> bool:
@@ -273,7 +276,8 @@ class Connection(asyncio.Protocol):
             memory = self.site.memory
             memory.add(self._body_bytes - request.size)
             request.size = self._body_bytes
-            if self._body_bytes > config.BODY_BYTES_MAX:
+            bytes_max = config.CHUNKED_BYTES_MAX if STREAMS_EARLY in request.headers else config.BODY_BYTES_MAX
+            if self._body_bytes > bytes_max:
                 self._on_large_body(request)
             elif memory.is_full or (request.size > config.PUBLIC_SMALL_BYTES and self._crowds_out_others(request)):
                 self._fail(Exhausted("too many request bytes are in flight: try again later"))
@@ -404,7 +408,7 @@ class Connection(asyncio.Protocol):
         if not request.is_over:
             is_chunked = self._is_chunked and request.method != b"HEAD"
             request.on_disconnect, request.on_drain, request.response = None, None, b"0\r\n\r\n" if is_chunked else b""
-            self._streaming = self._prefix_sent = None
+            self._streaming = self._prefix_sent = self.may_stream = None
             self._flush()
 
     def hand_over(self, protocol: asyncio.BaseProtocol, head: bytes) -> None:
@@ -545,7 +549,9 @@ class Connection(asyncio.Protocol):
     def check_timeouts(self) -> None:
         """Close the connection of a slow or idle client. Called periodically."""
         waited = self.site.now - self._since
-        if self._unsent_bytes is not None:
+        if self.may_stream is not None and not self.may_stream():
+            self.abort()
+        elif self._unsent_bytes is not None:
             unsent = self._transport.get_write_buffer_size()
             if unsent != self._unsent_bytes:
                 self.site.memory.add(unsent - self._unsent_bytes)

@@ -16,6 +16,8 @@ HTTP_1_0: Final = b":1.0"
 """Marks the headers of a client that knows no chunked responses. No real header has this name."""
 FOR_APP: Final = b":web"
 """Marks those of a request to a web app, whose handler gets a larger body as an `upload`."""
+STREAMS_EARLY: Final = b":streams"
+"""Marks those of a chunked request whose body becomes an `upload` after CHUNKED_BYTES_MAX."""
 DECLINED_UPGRADE: Final = b"idunno-declined-upgrade"
 """The name under which a handler gets the header Upgrade."""
 _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length:[^\r]*", re.IGNORECASE)

@@ -59,6 +59,13 @@ def is_declared(request: WebRequest, route: str) -> bool:
     return bool(route) and request.method == "POST" and request.path == path and query in (b"", request.query)
 
 
+def is_heartbeat(request: WebRequest, response_headers: Headers) -> bool:
+    """Whether it is the endless event stream by which Gradio notices that a page is still open."""
+    if request.method != "GET" or not request.path.rpartition(b"/")[0].endswith(b"/heartbeat"):
+        return False
+    return dict(response_headers).get(b"content-type", b"").startswith(b"text/event-stream")
+
+
 def is_row(request: WebRequest, body: bytes, route: str) -> bool:
     """Whether a row would make the same request, if `body` is JSON."""
     return is_declared(request, route) and request.query == path_and_query(route)[1] and len(body) <= ROW_BYTES_MAX

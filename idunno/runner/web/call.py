@@ -84,6 +84,12 @@ class AppCall:
         if not self.is_complete:
             self.cancel_s = min(self.cancel_s, cancel_s)
 
+    def end_response(self) -> None:
+        """End an endless response as if the app had, so that it does not count as a failure."""
+        if not self._has_ended:
+            self._has_ended = True
+            self.task.cancel()
+
     async def receive(self) -> Message:
         if not self._is_read:
             self._is_read = True

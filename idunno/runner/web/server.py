@@ -5,6 +5,7 @@ Rule 2: a handler that times out is cancelled alone. The agent kills the process
         blocked, or HUNG_MAX handlers, or one for each thread, time out while no other responds.
 Rule 3: batches of rows wait for the loop, so they are passed on to the runner's thread.
 Rule 4: the app's busy threads and WebSockets count as an open request, so a drain waits for them.
+Rule 5: a drain ends Gradio's heartbeats once no other request is open, which may need its session.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from idunno.ipc.inference import (
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets
 from idunno.ipc.tunnels import FRAMES_MAX
-from idunno.models.hosted.web import REQUESTS_MAX, Headers, WebRequest, is_declared, is_row, output_of
+from idunno.models.hosted.web import REQUESTS_MAX, Headers, WebRequest, is_declared, is_heartbeat, is_row, output_of
 from idunno.models.signature import call_timeout_s
 from idunno.models.timeouts import how_to_raise
 from idunno.runner.health.streaks import Streaks
@@ -113,12 +114,19 @@ class WebServer:
                 if type(step := decode_for_web_app(packet.head)) is WebStep:
                     self._on_step(step, bytes(packet.data))
                 elif type(step) is TunnelFrame:
-                    self._tunnels.deliver(step, bytes(packet.data))
+                    self._on_frame(step, bytes(packet.data))
                 else:
                     self._batches.append(Packet(packet.head, memoryview(bytes(packet.data))))
                     os.write(self._wake, b".")
         except Ended:  # the node has ended, and ends this process, too
             self._loop.remove_reader(self._packets.fileno())
+
+    def _on_frame(self, frame: TunnelFrame, data: bytes) -> None:
+        if frame.kind != "drain":
+            self._tunnels.deliver(frame, data)
+        elif all(is_heartbeat(call.request, call.headers) for call in self._running):
+            for call in self._running:
+                call.end_response()
 
     def _on_step(self, step: WebStep, body: bytes) -> None:
         now_s = time.monotonic()

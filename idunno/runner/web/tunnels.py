@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 from idunno.base.errors import Exhausted
 from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.tunnels import LINK_S, READ_BYTES, TUNNELS_MAX, Flow, Receiver, Splice, Tunnels
+from idunno.ipc.websockets import CLOSE_FOR_APP
 from idunno.models.hosted.web import WebRequest
 from idunno.runner.interface.web import UPGRADE, Message
 from idunno.runner.web.call import AppCall
@@ -130,7 +131,7 @@ class AppSocket(Splice):
     the tunnel. `received`: what came with the 101."""
 
     def __init__(self, tunnels: AppTunnels, flow: Flow, connected: socket.socket, received: bytes) -> None:
-        super().__init__(flow, tunnels.buffer)
+        super().__init__(flow, tunnels.buffer, CLOSE_FOR_APP)
         self._tunnels, self._socket, self._received = tunnels, connected, received
         self._early: list[tuple[TunnelFrame, bytes]] | None = []  # until there is a transport
         self._expiry = asyncio.get_running_loop().call_later(UNCLAIMED_S, self._give_up)

@@ -18,18 +18,24 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/open":
             gate.set()
+        if self.path.startswith("/events/"):
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n")
+            return self.rfile.read(1)
         if self.path == "/exit":
             os._exit(1)
         if self.path == "/refuse" or "Upgrade" not in self.headers:
             return self.reply(403 if self.path == "/refuse" else 200, " ".join(notes))
         key = self.headers["Sec-WebSocket-Key"] + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
         proof = b"wrong" if self.path == "/wrong" else base64.b64encode(hashlib.sha1(key.encode()).digest())
+        greeting = {"/quiet": b"", "/long": b"hi" * 500_000}.get(self.path, b"hi")
         self.wfile.write(
             b"HTTP/1.1 101 OK\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSet-Cookie: idunno-x=1\r\n"
-            b"Saw: %b\r\nSec-WebSocket-Accept: %b\r\n\r\nhi" % (" ".join(self.headers).encode(), proof)
+            b"Saw: %b\r\nSec-WebSocket-Accept: %b\r\n\r\n%b" % (" ".join(self.headers).encode(), proof, greeting)
         )
         with suppress(OSError):
             while self.path != "/bye" and (data := self.rfile.read1(65536)):
+                if self.path == "/quiet":
+                    notes.append(data.hex())
                 self.wfile.write(data)
         self.close_connection = True
         return notes.append("closed")

@@ -2,36 +2,48 @@
 #
 # Rule 1: a response that breaks, or has another length than it has announced, never looks
 #         complete. So the last announced byte waits for the end of the response.
+# Rule 2: a container's response without a length may be endless, so it ends with its caller's key.
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError
 from idunno.features.tracing.core.propagation import from_headers
+from idunno.gateway.access.core.keys import KeyState
 from idunno.gateway.http.errors import BadGateway
 from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.calls import OpenCall
-from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.gateway.protocols.web.core.headers import for_client
 from idunno.gateway.protocols.web.core.redirects import checked_location
-from idunno.models.hosted.web import Headers, WebRequest
+from idunno.models.hosted.web import Headers, WebRequest, is_heartbeat
 
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
 """For all errors at a public address. The true one may name nodes, users or the app's code."""
+CheckAccess: TypeAlias = Callable[[str, KeyState | None], None]
+"""Takes a model and a key. Raises IdunnoError once that caller may no longer use the app."""
+
+
+def has_container(route: ModelRoute | None) -> bool:
+    return route is not None and route.signature is not None and route.signature.has_container
 
 
 class Exchange(WebClientRequest):
     """A request that is the first in flight on its connection."""
 
-    __slots__ = ("_has_body", "_has_sent", "_head", "_last_byte", "_left", "_request", "_root")
+    __slots__ = ("_check_access", "_has_body", "_has_sent", "_head", "_last_byte", "_left", "_request", "_root")
 
-    def __init__(self, service: InferenceService, request: Request, endpoint: ModelEndpoint) -> None:
+    def __init__(
+        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, check: CheckAccess
+    ) -> None:
+        self._check_access = check
         self._request, self._root, connection = request, b"", request.connection
         self._has_sent = self._has_body = False
         self._left: int | None = None  # of the announced length
@@ -61,6 +73,15 @@ class Exchange(WebClientRequest):
             self._give_up(error)
         else:
             self._write_head(b"")
+            if self._left is None and has_container(self.endpoint.route):
+                self._request.connection.may_stream = partial(self._may_stream, headers)
+
+    def _may_stream(self, headers: Headers) -> bool:
+        try:
+            self._check_access(self.model, self._request.key)
+        except IdunnoError:
+            return False
+        return not (self._request.connection.site.is_stopping and is_heartbeat(self._web_head, headers))
 
     def send_chunk(self, value: bytes) -> bool:
         if not self._has_body:

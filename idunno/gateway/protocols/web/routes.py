@@ -20,7 +20,7 @@ from idunno.gateway.control.messages import WEB_APP, Address
 from idunno.gateway.http import config
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.guard import Guard
-from idunno.gateway.http.heads import FOR_APP, HTTP_1_0, is_handshake
+from idunno.gateway.http.heads import FOR_APP, HTTP_1_0, STREAMS_EARLY, is_handshake
 from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.http.request import TEXT, Handler, Request, Router
 from idunno.gateway.http.router import FOR_PREDICT, Action, HttpRoute
@@ -29,7 +29,7 @@ from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.web.core.headers import find_credential, for_app
 from idunno.gateway.protocols.web.core.public import why_not_public
-from idunno.gateway.protocols.web.exchange import UNAVAILABLE, Exchange
+from idunno.gateway.protocols.web.exchange import UNAVAILABLE, Exchange, has_container
 from idunno.gateway.protocols.web.tunnels import SocketExchange, UploadExchange
 from idunno.models.hosted.web import WEB, WebRequest
 from idunno.wire.calls import Role
@@ -74,6 +74,8 @@ class WebRouter:
         head = WebRequest(request.method.decode(), path, query, headers, root, self._scheme, http_version=version)
         if is_handshake(request):
             head = replace(head, tunnel="socket")
+        elif b"transfer-encoding" in request.headers and has_container(self._service.backend.routes.get(model)):
+            request.headers[STREAMS_EARLY] = b""  # such a head is never cached
         serve = partial(action, model=model, head=head)
         return lambda request: None if request.connection.defer(request, serve) else serve(request)
 
@@ -120,7 +122,7 @@ class WebRouter:
             raise NotFound(f"{model} is not a web app: post rows to /models/{model} at idunno's own address")
         if head.tunnel or request.upload is not None:
             return self._serve_tunnel(request, endpoint, replace(head, tunnel=head.tunnel or "upload"))
-        return Exchange(self._service, request, endpoint).forward(head, self._proxies)
+        return Exchange(self._service, request, endpoint, self._check_again).forward(head, self._proxies)
 
     def _serve_tunnel(self, request: Request, endpoint: ModelEndpoint, head: WebRequest) -> None:
         """Raises IdunnoError."""
@@ -129,11 +131,10 @@ class WebRouter:
             _check_handshake(request)
         exchange = SocketExchange if head.tunnel == "socket" else UploadExchange
         exchange.check_room(request)
-        check = partial(self._check_again, endpoint.route.model, request.key)
-        exchange(self._service, request, endpoint, check).forward(head, self._proxies)
+        exchange(self._service, request, endpoint, self._check_again).forward(head, self._proxies)
 
     def _check_again(self, model: str, key: KeyState | None) -> None:
-        """Raises IdunnoError if what has admitted a tunnel no longer holds."""
+        """Raises IdunnoError if what has admitted a tunnel or a stream no longer holds."""
         if self._may_close:
             self._check_open(model)
         if key is None:

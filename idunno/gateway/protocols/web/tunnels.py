@@ -11,6 +11,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, cast
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, NotReady
@@ -24,9 +25,10 @@ from idunno.gateway.inference.core.web_calls import AppLost, WebCall, WebRespons
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.inference.web import WebClientRequest
 from idunno.gateway.protocols.web.core.headers import for_upgraded_client
-from idunno.gateway.protocols.web.exchange import Exchange
+from idunno.gateway.protocols.web.exchange import CheckAccess, Exchange
 from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.tunnels import LINK_S, PIECE_BYTES, READ_BYTES, STALLED_S, Flow, Splice, Tunnels
+from idunno.ipc.websockets import CLOSE_FOR_CLIENT
 
 SOCKETS_MAX: Final = 8_192
 """At one address. They also leave half of its connections to other requests."""
@@ -39,10 +41,10 @@ class TunnelExchange(Exchange):
     """An exchange with a task, which ends with it."""
 
     def __init__(
-        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, check: Callable[[], None]
+        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, check: CheckAccess
     ) -> None:
-        super().__init__(service, request, endpoint)
-        self._check = check
+        super().__init__(service, request, endpoint, check)
+        self._check = partial(check, self.model, request.key)
         self._task: asyncio.Task[None] | None = None
 
     def cancel(self) -> None:
@@ -185,7 +187,7 @@ class ClientSocket(Splice):
     """A client's WebSocket. Its server checks and closes it like any connection."""
 
     def __init__(self, site: Site, flow: Flow, check: Callable[[], None]) -> None:
-        super().__init__(flow, _BUFFER)
+        super().__init__(flow, _BUFFER, CLOSE_FOR_CLIENT)
         self._site, self._check = site, check
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

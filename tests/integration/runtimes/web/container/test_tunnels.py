@@ -106,6 +106,7 @@ def way():
 @pytest.fixture
 def site(load, way, monkeypatch):
     monkeypatch.setattr(config, "BODY_BYTES_MAX", MIB)
+    monkeypatch.setattr(config, "CHUNKED_BYTES_MAX", MIB)
     monkeypatch.setattr(config, "SWEEP_S", 0.02)
     monkeypatch.setattr(channel_tunnels, "DRAIN_S", 0.02)
     app, served, stack = load(("-S", "-P", server.__file__), route="").web, Served(), AsyncExitStack()
@@ -293,6 +294,55 @@ def test_a_link_outlasts_a_pause_but_not_a_silent_peer(site, monkeypatch):
         assert not one.has_ended()
         site.call(lambda: link._timer.cancel())
         assert one.has_ended()
+
+
+def stop_server(site):
+    site.stopping = site.app.loop.create_task(site.server.close(300))
+
+
+@pytest.mark.parametrize("way", ["link"])
+@pytest.mark.parametrize("end", [ENDS["rollout"][0], stop_server], ids=["rollout", "stop"])
+def test_a_planned_end_sends_a_close_frame_and_waits_for_no_heartbeat(site, end):
+    with WebSocket(site.port, "/web/m/quiet") as one, Wire(site.port, "GET /web/m/events/heartbeat/1", {}) as heartbeat:
+        assert heartbeat.response()[0] == 200
+        site.call(end, site)
+        assert one.file.read() == b"\x88\x02\x03\xf4"
+        assert heartbeat.file.read(5) == (b"" if end is stop_server else b"0\r\n\r\n")
+        until(lambda: not site.there.dispatcher.is_busy, "the drain")
+
+
+def test_a_drain_keeps_other_streams_and_their_heartbeats(site):
+    with Wire(site.port, "GET /web/m/events/heartbeat/1", {}) as heartbeat:
+        with Wire(site.port, "GET /web/m/events/data", {}) as data, WebSocket(site.port, "/web/m/quiet"):
+            assert (heartbeat.response()[0], data.response()[0]) == (200, 200)
+            site.call(site.there.dispatcher.drain)
+            site.noted("88820000000003e9")  # the app's close frame
+            assert not select.select([heartbeat.socket, data.socket], [], [], 0.3)[0]
+        assert heartbeat.file.read(5) == b"0\r\n\r\n"
+
+
+@pytest.mark.parametrize("cause", ["key", "host"])
+def test_an_event_stream_ends_with_its_access(site, cause):
+    with Wire(site.port, "GET /events/data", {"Host": "m.example", "Authorization": f"Bearer {KEY}"}) as events:
+        assert events.response()[0] == 200
+        site.call(ENDS[cause][0], site)
+        assert events.has_ended()
+
+
+def test_only_a_containers_chunked_body_streams_early(site, monkeypatch):
+    monkeypatch.setattr(config, "BODY_BYTES_MAX", 64 * MIB)
+    with Wire(site.port, "POST /web/m/", {"Transfer-Encoding": "chunked"}) as wire:
+        wire.socket.sendall(b"%x\r\n%b\r\n" % (2 * MIB, bytes(2 * MIB)))
+        site.noted("begun")
+    site.noted("cut")
+    site.call(site.route, replace(SIGNATURE, port=0))
+    assert upload(site.port, "/web/m/", 2, is_chunked=True) == (200, checksum(2))
+
+
+def test_a_long_message_may_come_with_the_101(site):
+    for _ in range(5):
+        with WebSocket(site.port, "/web/m/long") as one:
+            assert len(one.file.read(1_000_000)) == 1_000_000
 
 
 def test_a_new_gateway_ends_the_tunnels_of_the_last(site):
