@@ -163,7 +163,7 @@ async def _fetched(cluster: Cluster, found: ModelSignature) -> tuple[list[str], 
         index = await index_of(cluster, stored)
     except PermissionDenied:
         return ["fetched: files that only its owners and admins can list"], {"fetched": {}}
-    files = {listing.shown(path, index): size for path, size in index.files.items()}
+    files = {listing.shown(path, index): size for path, size in listing.listed(index).items()}
     lines = [f"fetched: {listing.amount(index)}", *listing.kept_lines(index)]
     return lines, {"fetched": {"size": index.size, "files": files}}
 

@@ -17,12 +17,14 @@ from idunno.client.containers.engine import PODMAN, Engine, temporary_tag
 from idunno.client.containers.processes import run_command
 from idunno.client.fetching.container_app import ContainerApp
 from idunno.client.fetching.container_files import CERTIFICATES
+from idunno.client.fetching.container_receipts import receipt_files
 from idunno.client.fetching.reaching import LOOPBACK, FromInside, FromOutside, bound_port, python_among
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES, StartSettings
 from idunno.client.fetching.variables import route_on_loopback
 from idunno.client.fetching.warming import within
 from idunno.models.fetched.archives import Added, Archive, write_archive
 from idunno.models.fetched.layers import LayerPaths, digests_of
+from idunno.models.hosted.downloads import offline_variables
 from idunno.models.images.archive import SavedImage, layer_pieces, opened
 from idunno.models.starts.shell import assignments
 from idunno.runtimes.web.container.ports import PortChoice, port_variable
@@ -84,7 +86,7 @@ class LocalContainer:
         if self._settings.certificates:
             variables |= dict.fromkeys(CERTIFICATE_VARIABLES, CERTIFICATES)
         variables |= self._settings.variables
-        return variables | ({"HF_HUB_OFFLINE": "1", "TRANSFORMERS_OFFLINE": "1"} if is_offline else {})
+        return variables | (offline_variables() | {"TRANSFORMERS_OFFLINE": "1"} if is_offline else {})
 
     def _network(self, ports: Sequence[int]) -> list[str]:
         """The engine's default network, wherever that is enough."""
@@ -126,9 +128,11 @@ class LocalContainer:
             await self._run("cp", "--archive", "-", f"{self._name}:/", source=archive.path)
 
     def _given_files(self) -> list[Added]:
-        """The certificates, and the folders of VOLUME, which a worker makes too."""
+        """The folders of VOLUME, which a worker makes too, the receipts, and the certificates."""
         volumes = {path.strip("/") for path in self._image.config.volumes or ()}
         given = [Added(path) for path in volumes - {"", *self._paths.folders, *self._paths.files}]
+        if self.python:
+            given += receipt_files(self._paths.folders, self._settings.scratch)
         if certificates := self._settings.certificates:
             bundle = self._settings.scratch / "certificates.pem"
             bundle.write_bytes(certificates)

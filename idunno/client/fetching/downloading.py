@@ -17,6 +17,7 @@ from idunno.client.containers.processes import LINES_KEPT
 from idunno.client.containers.progress import Progress
 from idunno.client.containers.scratch import remove_abandoned
 from idunno.client.fetching.container import LocalContainer
+from idunno.client.fetching.container_receipts import without_unused_code
 from idunno.client.fetching.page import offer_page
 from idunno.client.fetching.project import Project
 from idunno.client.fetching.start import Started, StartSettings
@@ -95,7 +96,7 @@ class Fetch:
                     await offer_page(app.connect, self._tell)
             await self._complete(warming)
             added = await app.finish()
-        fetched = await self._archived(added)
+        fetched = await self._archived(without_unused_code(added))
         self._report_changed(app.files.changed)
         if (self._requests or self._has_script) and container.python and not project.spec.ports:
             await self._try_offline(container.started(idle_s, offline_with=fetched.archives))

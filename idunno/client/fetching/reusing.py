@@ -65,7 +65,7 @@ def new_downloads(project: Project, index: Index) -> list[str]:
     return [f"{one.what} ({one.file}, line {one.line})" for one in calls]
 
 
-def why_outdated(project: Project, index: Index) -> str:
+def _why_outdated(project: Project, index: Index) -> str:
     """Names the files that the app may have made from inputs that have changed; "" if none."""
     own = _own_files(project)
     made = [listing.shown(path, index) for path in app_files(index.files) if path not in own]
@@ -76,8 +76,8 @@ def why_outdated(project: Project, index: Index) -> str:
 
 
 def reuse_warnings(project: Project, index: Index) -> Iterator[str]:
-    if why := why_outdated(project, index):
-        yield f"the fetched {why}: if one depends on the other, add `--fetch`"
+    if why := _why_outdated(project, index):
+        yield f"the fetched {why}: if one depends on the other, deploy with `--fetch`"
     if new := new_downloads(project, index):
         yield f"the code now downloads {some_of(new, 3)}, which was not fetched: add `--fetch`"
     if own := [listing.shown(path, index) for path in sorted(_own_files(project) & index.files.keys())]:

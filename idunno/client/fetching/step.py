@@ -12,7 +12,7 @@ from idunno.client.containers.progress import Progress
 from idunno.client.fetching.downloading import Fetch
 from idunno.client.fetching.planning import Earlier
 from idunno.client.fetching.project import Project
-from idunno.client.fetching.reusing import exported_files, new_downloads, reuse_warnings, why_outdated, with_files
+from idunno.client.fetching.reusing import exported_files, new_downloads, reuse_warnings, with_files
 from idunno.models.fetched.archives import FetchedFiles
 from idunno.models.fetched.fitting import Misfit, hash_of
 from idunno.models.fetched.listing import amount
@@ -72,8 +72,6 @@ class FetchStep:
         self.earlier.check(is_container=project.is_container)
         if options.fetches and (index.warm != hash_of(options.warm) or new_downloads(project, index)):
             raise Misfit("its warm requests or the downloads in its code have changed")
-        if options.fetches and (why := why_outdated(project, index)):
-            raise Misfit(why)
         return FetchedFiles(index, reused=index.archives)
 
     def _note(self, kept: FetchedFiles) -> str:

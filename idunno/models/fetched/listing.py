@@ -12,7 +12,7 @@ from idunno.base.text import one_line, some_of
 from idunno.models.fetched import selection
 from idunno.models.fetched.record import PROJECT, Index
 from idunno.models.fetched.staleness import app_files
-from idunno.models.hosted.downloads import RECEIPTS
+from idunno.models.hosted.downloads import IN_IMAGE, RECEIPTS
 from idunno.models.kinds import size_text
 
 LINES_MAX: Final = 20
@@ -22,9 +22,15 @@ _ONE_DOWNLOAD: Final = re.compile(
 _MODEL_PART: Final = re.compile(r"(config|token|vocab|merges|labels|model|weights)[^/]*$|\.(bin|zip|t?gz|tar)$")
 
 
+def listed(index: Index) -> dict[str, int]:
+    """Its files without those that idunno has added."""
+    return {path: size for path, size in index.files.items() if not path.startswith(RECEIPTS) and IN_IMAGE not in path}
+
+
 def amount(index: Index) -> str:
-    count = sum(not path.startswith(RECEIPTS) for path in index.files)
-    return f"{count:,} {'file' if count == 1 else 'files'} ({size_text(index.size)})" if count else "no files"
+    files = listed(index)
+    count, size = len(files), sum(files.values())
+    return f"{count:,} {'file' if count == 1 else 'files'} ({size_text(size)})" if count else "no files"
 
 
 def shown(path: str, index: Index) -> str:
@@ -37,9 +43,8 @@ def shown(path: str, index: Index) -> str:
 def kept_lines(index: Index) -> list[str]:
     """One indented line for each download, from the largest."""
     sizes = defaultdict[str, int](int)
-    for path, size in index.files.items():
-        if not path.startswith(RECEIPTS):
-            sizes[_download_of(path)] += size
+    for path, size in listed(index).items():
+        sizes[_download_of(path)] += size
     largest = sorted(sizes, key=lambda path: (-sizes[path], path))
     lines = [f"  {shown(path, index)} ({size_text(sizes[path])})" for path in largest[:LINES_MAX]]
     if rest := largest[LINES_MAX:]:

@@ -37,7 +37,7 @@ _BY_NAME: Final = {
     ),
 }
 _OF_A_REPOSITORY: Final = re.compile(r"(^|/)(models|datasets|spaces)--[^/]+/(blobs|snapshots|refs|\.no_exist)/")
-_CACHE: Final = re.compile(r"(^|/)(\.cache|nltk_data|site-packages|\.keras|\.EasyOCR|(models|datasets)--[^/]+)/")
+_CACHE: Final = re.compile(r"(^|/)(\.cache|nltk_data|(site|dist)-packages|\.keras|\.EasyOCR|(models|datasets)--[^/]+)/")
 _WEIGHTS: Final = re.compile(r"\.(pth?|onnx|safetensors|gguf|h5|keras|ckpt|tflite|pb|pdiparams)$|model[^/]*\.bin$")
 _SQLITE: Final = b"SQLite format 3\0"
 

@@ -19,6 +19,8 @@ CACHE_VARIABLES: Final = (
 )
 RECEIPTS: Final = ".cache/idunno/"
 """Below the home, the record of the calls that a worker skips (runner/downloads/repeats.py)."""
+IN_IMAGE: Final = "_idunno_fetch"
+"""In a container, that home, and a package for Python 3.8 with this module and repeats.py."""
 MISSED: Final = "the code has asked for a download that is not among the version's files"
 FETCH: Final = "to store its files in the version, deploy with `--fetch`, and add `--warm` if only a request starts it"
 FETCH_AGAIN: Final = (

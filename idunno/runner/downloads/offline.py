@@ -10,18 +10,14 @@ from pathlib import Path
 from typing import Any
 
 from idunno.models.hosted.access import PORTS_VARIABLE
-from idunno.models.hosted.downloads import OFFLINE_VARIABLE
 from idunno.runner.downloads.caches import keep_caches_in
 from idunno.runner.downloads.repeats import Receipts
-from idunno.sandbox.child.after_import import after_import
 
 
 def use_fetched_files(home: Path, folder: Path) -> None:
     """Call it once, when the variables are set, and before any code of the model runs."""
     keep_caches_in(home, folder)
     Receipts(home, folder).skip_downloads(has_network=PORTS_VARIABLE in os.environ)
-    if os.environ.get(OFFLINE_VARIABLE) == "1":  # `login` would fail, since it asks the hub
-        after_import({"huggingface_hub._login": lambda module: setattr(module, "login", lambda *_, **__: None)})
 
 
 def copy_on_write(home: Path) -> None:

@@ -2,6 +2,7 @@
 
 The start of `--fetch` leaves a receipt for each such call. It is named by a hash of the arguments,
 since a URL may hold a token. A worker skips the same call while its file is unchanged.
+An image's Python 3.8 may run this too (client/fetching/container_receipts.py).
 """
 
 from __future__ import annotations
@@ -15,12 +16,16 @@ from contextlib import suppress
 from email.message import Message
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from idunno.models.hosted.downloads import RECEIPTS
+from idunno.models.hosted.downloads import OFFLINE_VARIABLE, RECEIPTS
 from idunno.sandbox.child.after_import import after_import
 
-Arguments: TypeAlias = dict[str, Any]
+if TYPE_CHECKING:
+    from typing import TypeAlias
+
+    Arguments: TypeAlias = dict[str, Any]
+    Handler: TypeAlias = Callable[["Downloader", Arguments, Callable[[], Any]], Any]
 
 
 class Downloader(NamedTuple):
@@ -45,7 +50,6 @@ DOWNLOADERS: Final = {
     "wget": Downloader("download", ("url", "out"), lambda _, result: result, str),
     "nltk.downloader": Downloader("download", ("info_or_id", "download_dir"), _nltk_folder, lambda _: True),
 }
-Handler: TypeAlias = Callable[[Downloader, Arguments, Callable[[], Any]], Any]
 
 
 class Receipts:
@@ -63,10 +67,12 @@ class Receipts:
     def skip_downloads(self, *, has_network: bool) -> None:
         """With a network, only the first call is skipped: a later one may want a newer file."""
         _intercept(partial(self._skip, only_once=has_network))
+        if os.environ.get(OFFLINE_VARIABLE) == "1":  # `login` would fail, since it asks the hub
+            after_import({"huggingface_hub._login": lambda module: setattr(module, "login", lambda *_, **__: None)})
 
     def _record(self, downloader: Downloader, arguments: Arguments, download: Callable[[], Any]) -> Any:
         result = download()
-        if isinstance(file := downloader.file_of(arguments, result), str | os.PathLike):
+        if isinstance(file := downloader.file_of(arguments, result), (str, os.PathLike)):
             content = os.fsencode(self._portable(file))
             self._path.mkdir(parents=True, exist_ok=True)
             if os.path.isfile(file):

@@ -1,4 +1,6 @@
-"""Patches modules once they are imported, without importing any for a model that never would."""
+"""Patches modules once they are imported, without importing any for a model that never would.
+
+An image's Python 3.8 may run this too (client/fetching/container_receipts.py)."""
 
 from __future__ import annotations
 
@@ -6,10 +8,13 @@ import sys
 from collections.abc import Callable, Mapping
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
-Patch: TypeAlias = Callable[[Any], None]
-Patches: TypeAlias = Mapping[str, Patch]
+if TYPE_CHECKING:
+    from typing import TypeAlias
+
+Patch: TypeAlias = "Callable[[Any], None]"
+Patches: TypeAlias = "Mapping[str, Patch]"
 """By the names of modules."""
 
 _patches: Final[dict[str, list[Patch]]] = {}

@@ -279,3 +279,11 @@ CMD streamlit run app.py --server.port $PORT --server.address 127.0.0.1
 def test_a_variable_with_lines_reaches_the_app_and_not_the_engine(client, project):
     write_files(project, {"app.py": APP.replace("# more", r"assert os.environ['CONTAINERS_CONF'] == 'a\nb'")})
     client.deploy("built", project, container=True, fetch=True, env={"CONTAINERS_CONF": "a\nb"})
+
+
+def test_a_download_at_every_start_is_skipped(client, call, hub, project):
+    told, always = [], f"urllib.request.urlretrieve('{os.environ['HF_ENDPOINT']}/a.pt', 'lazy.pt')"
+    write_files(project, {"app.py": APP.replace("# more", always)})
+    client.deploy("built", project, container=True, warm=WARM, told=told.append)
+    assert not any(re.search("as on a worker|_idunno", line) for line in told), told
+    assert (call("/lazy", b"photo"), hub.paths) == ('"old"', ["/eager.pt", "/a.pt"])

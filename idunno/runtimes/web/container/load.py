@@ -15,7 +15,7 @@ import uvloop
 from idunno.base.open_files import raise_limit
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.hosted.containers import Container
-from idunno.models.hosted.downloads import OFFLINE_VARIABLE
+from idunno.models.hosted.downloads import FETCHED_VARIABLE, OFFLINE_VARIABLE
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import LOAD_S
@@ -59,6 +59,8 @@ def _start(setup: Setup, settings: Container, container: AppContainer, loop: asy
     defaults = {"PORT": str(port_variable(settings)), "PYTHONUNBUFFERED": "1"}
     if settings.has_hub_cache and PORTS_VARIABLE not in os.environ:  # or each load waits for the hub's retries
         defaults[OFFLINE_VARIABLE] = "1"
+    if FETCHED_VARIABLE in setup.variables and PORTS_VARIABLE in os.environ:  # for runner/downloads/repeats.py
+        defaults[PORTS_VARIABLE] = os.environ[PORTS_VARIABLE]
     choice = _port_choice(setup, settings)
     container.start({**defaults, **setup.variables}, settings.command, choice.expected)
     startup = Startup(container, choice, setup.health or "/")
