@@ -5,7 +5,6 @@ A `.pth` file loads it. It is stored with the fetched files, if it has anything 
 
 from __future__ import annotations
 
-import inspect
 import re
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
@@ -13,12 +12,10 @@ from typing import Final
 
 from idunno.models.fetched.archives import Added
 from idunno.models.fetched.selection import folders_above
-from idunno.models.hosted import downloads
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.hosted.downloads import FETCHED_VARIABLE, IN_IMAGE, RECEIPTS
-from idunno.runner.downloads import repeats
-from idunno.sandbox.child import after_import
 
+_MODULES: Final = ("runner/downloads/repeats.py", "sandbox/child/after_import.py", "models/hosted/downloads.py")
 _PACKAGES: Final = re.compile(r".*/python3\.([89]|\d\d)/(site|dist)-packages")
 _RECEIPTS: Final = f"{IN_IMAGE}/{RECEIPTS}"
 _START: Final = f"""import os, pathlib
@@ -52,6 +49,6 @@ def without_unused_code(added: Sequence[Added]) -> list[Added]:
 def _sources() -> Iterator[tuple[str, str]]:
     yield f"{IN_IMAGE}.pth", f"import {IN_IMAGE}\n"
     yield f"{IN_IMAGE}/__init__.py", _START
-    for module in (repeats, after_import, downloads):
-        name = module.__name__.rpartition(".")[2]
-        yield f"{IN_IMAGE}/{name}.py", re.sub(r"from idunno[\w.]*\.", "from .", inspect.getsource(module))
+    for module in _MODULES:
+        file = Path(__file__).parents[2] / module
+        yield f"{IN_IMAGE}/{file.name}", re.sub(r"from idunno[\w.]*\.", "from .", file.read_text("utf-8"))

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
+import sys
 from unittest.mock import AsyncMock
 
 import pytest
@@ -10,6 +13,7 @@ import idunno
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.deploy.dry_run import dry_run
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.fetching.container_receipts import receipt_files
 from idunno.client.fetching.planning import Earlier
 from idunno.client.fetching.start import Response
 from idunno.client.fetching.variables import start_variables
@@ -117,3 +121,13 @@ def test_the_keys_of_warm_requests_are_secrets():
 def test_an_index_cannot_hide_its_archives_from_the_check_of_their_user():
     with pytest.raises(InvalidArgument, match="lists no files"):
         index_in(b'{"is_container": false, "archives": ["%s"]}' % (b"a" * 64))
+
+
+def test_the_code_for_an_image_needs_only_the_standard_library(tmp_path):
+    site = "lib/python3.8/site-packages"
+    (tmp_path / site / "_idunno_fetch").mkdir(parents=True)
+    for file in receipt_files([site], tmp_path):
+        if file.content:
+            shutil.copyfile(file.content, tmp_path / file.path)
+    code = "import _idunno_fetch, urllib.request; urllib.request.urlretrieve.__wrapped__"
+    subprocess.run([sys.executable, "-Sc", code], cwd=tmp_path / site, check=True)
