@@ -88,6 +88,7 @@ from idunno.runner.health.path import READY_S, HealthPath, Unhealthy
 from idunno.runner.health.self_test import self_test
 from idunno.runner.health.streaks import Streaks
 from idunno.runner.interface.model import CallContext, Observer
+from idunno.runner.interface.network_errors import network_hint
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import WebApp
 from idunno.runner.jobs import threads
@@ -315,6 +316,8 @@ def _where_it_recurs(error: IdunnoError, request: Load) -> str:
     if isinstance(error, Unhealthy) and request.signature is not None:  # it has passed before
         return ""
     cause = error.__cause__
+    if cause is not None and network_hint(cause):  # a hub's client retries for minutes at each attempt
+        return "everywhere"
     is_of_system = isinstance(cause, OSError) and not isinstance(cause, FileNotFoundError | PermissionError)
     if is_of_system or is_oom(str(error)):
         return ""

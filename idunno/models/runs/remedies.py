@@ -70,7 +70,10 @@ class Wanted(NamedTuple):
 
 def lacks_in(messages: Iterable[str]) -> list[Lack]:
     lines = _lines(messages)
-    return [Lack(what, line) for what, sign in _SIGNS.items() for line in lines if re.search(sign, line)]
+    lacks = [Lack(what, line) for what, sign in _SIGNS.items() for line in lines if re.search(sign, line)]
+    if refusals_in(one.line for one in lacks if one.what == OWN_IMAGE):  # the network explains that error
+        return [one for one in lacks if one.what != OWN_IMAGE]
+    return lacks
 
 
 def refusals_in(messages: Iterable[str]) -> list[str]:

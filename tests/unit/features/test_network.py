@@ -9,9 +9,11 @@ import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.ipc.control import Load
 from idunno.models.hosted.access import PORTS_MAX, PORTS_VARIABLE, Access
 from idunno.node.gateway.sockets import listen
 from idunno.runner.interface.network_errors import network_hint
+from idunno.runner.main import _where_it_recurs
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.granted_network import GrantedNetwork
 from tests.support.state_machine import ADMIN, ALICE, SYSTEM, machine_from, snapshot_of, user
@@ -113,3 +115,10 @@ def test_a_refused_connection_names_the_option_for_its_port(monkeypatch, granted
     with pytest.raises(RuntimeError) as raised:
         connect(6379)
     assert network_hint(raised.value).partition("`")[2].rstrip("`") == flag
+
+
+@pytest.mark.parametrize(("cause", "where"), [(socket.gaierror(), "everywhere"), (OSError(errno.EIO, "disk"), "")])
+def test_a_load_that_lacks_the_network_is_not_tried_again(cause, where):
+    error = ModelFailed("the model cannot be loaded")
+    error.__cause__ = cause
+    assert _where_it_recurs(error, Load("/model", "web", 1)) == where

@@ -13,7 +13,7 @@ from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals import client as refusals
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.downloads import FETCH
+from idunno.models.hosted.downloads import FETCH, download_remedy
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.launch import Launch
 from idunno.models.needs.code import Code
@@ -287,3 +287,12 @@ def test_a_database_that_is_only_read_gets_no_volume():
     hint = Hint(DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK}))))
     assert "config rag" in hint.hear("warning: each process has its own a.db: `idunno config NAME --volume a.db`")
     assert not hint.text()
+
+
+def test_a_refused_download_needs_no_container_although_there_is_a_dockerfile():
+    request = DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK, "Dockerfile": IMAGE})))
+    hint, error = Hint(request), ModelFailed(f"OSError: no hub: {download_remedy(has_fetched=False)}")
+    error.add_note("OSError: no hub")
+    hint.read(find_local_files(".", request))
+    hint.add_to(error)
+    assert commands_in(str(error)) == [f"{DEPLOY} --fetch"]
