@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from idunno.base.errors import ModelFailed
@@ -9,7 +10,9 @@ from idunno.ipc.control import Load
 from idunno.models.kinds import entry_of, kind
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
+from idunno.sandbox.child.after_import import after_import
 from idunno.sandbox.volumes.links import LinkGuard, link_paths, watch_links
+from idunno.sandbox.volumes.static_files import serve_links
 
 
 def link_volume(request: Load) -> None:
@@ -23,6 +26,7 @@ def link_volume(request: Load) -> None:
         raise ModelFailed(f"the volume cannot be used: {error}") from None
     LinkGuard(links).install()
     watch_links(links, Path.home())
+    after_import({"starlette.staticfiles": partial(serve_links, links)})
 
 
 def _app_sources(folder: Path, launch: Launch) -> list[Path]:

@@ -7,8 +7,10 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from starlette import staticfiles
 
 from idunno.sandbox.volumes.links import LinkGuard, link_paths
+from idunno.sandbox.volumes.static_files import serve_links
 
 
 @pytest.fixture(params=["one disk", "two disks"])
@@ -52,3 +54,16 @@ def test_a_moved_folder_goes_into_one_that_was_created_again(top):
     os.mkdir("index")
     shutil.move("new", "index")
     assert os.listdir(top / "index") == ["new"]
+
+
+def test_starlette_serves_the_paths_below_its_folder_and_no_others(tmp_path, monkeypatch):
+    home = tmp_path / "home"
+    links = link_paths(tmp_path / "files", ["static/uploads", "app.db"], home, home, [])
+    (home / "app.db").touch()
+    (home / "static/uploads/a").touch()
+    (home / "static/uploads/link").symlink_to(home / "app.db")
+    monkeypatch.setattr(staticfiles.StaticFiles, "lookup_path", staticfiles.StaticFiles.lookup_path)
+    serve_links(links, staticfiles)
+    files = staticfiles.StaticFiles(directory=home / "static")
+    asked = ["uploads/a", "uploads/b", "uploads/link", "../app.db", "uploads/../../app.db", str(home / "app.db")]
+    assert [path for path in asked if files.lookup_path(path)[1]] == ["uploads/a"]
