@@ -135,8 +135,13 @@ class Hint:
         return commands if self._allows_volume else [replace(one, volumes=()) for one in commands]
 
     def _additions(self, command: WholeCommand) -> list[str]:
-        additions = ["`--fetch` stores its downloads"] if command.options.fetch != self._options.fetch else []
-        return [*additions, "a volume keeps its files"] if command.volumes else additions
+        given, whole = self._options, command.options
+        additions = {
+            "`--fetch` stores its downloads": whole.fetch != given.fetch,
+            "`--network` lets it connect": set(whole.access.ports) - set(given.access.ports),
+            "a volume keeps its files": command.volumes,
+        }
+        return [text for text, is_added in additions.items() if is_added]
 
     def _gains(self, commands: Sequence[WholeCommand]) -> str:
         parts = list(dict.fromkeys(part for one in commands for part in self._additions(one)))

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.needs.code import Code, dotted
 from idunno.models.needs.downloads import downloads_of
 
@@ -27,6 +28,8 @@ _DEFAULT_KEYS: Final = {
 }
 """The variables that clients read if they are given no key."""
 _REQUESTS: Final = r"(requests|httpx)\.(get|post|put)|urllib\.request\.urlopen"
+_INPUT_URL: Final = re.compile(r"(.*[._])?(image|img|photo|audio|video|pdf|doc|document|file)_?urls?")
+_ONLY_SHOWS: Final = re.compile(r"print|len|str|streamlit\..*|.*\.(append|debug|info|redirect|jsonify|\w+Response)")
 _URL: Final = re.compile(r"http(s?)://(?:[^/@]*@)?([\w.-]+)(?::([0-9]{1,5}))?(/|$)")
 
 
@@ -40,7 +43,9 @@ class Service(NamedTuple):
 
 def services_of(code: Code) -> list[Service]:
     """One for each port."""
-    return list({one.port: one for one in _services(code)}.values())
+    inputs = list(_inputs_by_url(code))
+    others = [one for one in _services(code) if one.port or not inputs]
+    return list({one.port: one for one in (*inputs, *others)}.values())
 
 
 def api_keys(code: Code) -> list[str]:
@@ -74,3 +79,13 @@ def _services(code: Code) -> Iterator[Service]:
             yield Service(f"the API of {call.name}", HTTPS, call.file)
         elif not urls:
             yield Service("a URL", 0, call.file)
+
+
+def _inputs_by_url(code: Code) -> Iterator[Service]:
+    """Many libraries download an input themselves, as in `classifier(request.image_url)`."""
+    for call in code.calls(".*"):
+        first = call.argument(0)
+        if first is None or not _INPUT_URL.fullmatch(dotted(first)) or _ONLY_SHOWS.fullmatch(call.name):
+            continue
+        if code.patterns(first) == [UNKNOWN]:
+            yield Service(f"the address in {dotted(first)}", HTTPS, call.file)

@@ -153,6 +153,8 @@ def test_one_message_has_all_and_its_command_lacks_nothing(server):
         ({"app.py": f"{FLASK}{STORES}shutil.rmtree('index')"}, []),
         ({"app.py": FLASK + STORES, "index/style.css": ""}, []),
         ({"app.py": FLASK + INSERTS.format("'a,b.db'")}, []),
+        ({"app.py": f"{FLASK}def see(body): model(body.image_url)"}, ["--network 443"]),
+        ({"app.py": f"{FLASK}def see(row): found.append(row.image_url)"}, []),
         ({"model.py": LOADS + PREDICT}, ["--fetch"]),
         ({"app.py": FLASK, "train.py": LOADS + READS}, []),
         ({"a.py": FLASK + LOADS, "b.py": FLASK + READS}, ["--web a:app --fetch", "--web b:app --container"]),
