@@ -48,7 +48,10 @@ class RemoteChannel(Channel):
     def is_unrepeatable(self) -> bool:
         """As in InferenceRequest. So are all rows for a model with a volume."""
         first = self.in_flight[0]
-        return first.is_unrepeatable if isinstance(first.content, StreamStep) else self._owner.has_volume(first.model)
+        starts_generator = type(first) is StepRequest and first.call.is_generator and first.pin is None
+        if starts_generator or not isinstance(first.content, StreamStep):
+            return self._owner.has_volume(first.model)
+        return first.is_unrepeatable
 
     def is_overdue(self, peak: PeakLatency, now: float, allowed_s: float) -> bool:
         if not self.choice.is_relayed:

@@ -132,6 +132,18 @@ async def test_rows_that_may_have_written_to_a_volume_are_not_repeated(fault: st
         assert "may have taken effect" in str(request.error)
 
 
+async def test_a_stream_that_may_have_written_to_a_volume_is_not_opened_again() -> None:
+    async with linked() as (here, there, process):
+        here.dispatcher.change_routes([WITH_VOLUME], [])
+        loop, request = asyncio.get_running_loop(), Request()
+        request.content = Body(b"1")
+        Calls(here.dispatcher, loop.time, loop.call_later, 0).add(request, "", "open").start()
+        await process.next_batch()
+        there.dispatcher.inbound.close()
+        await request.ended()
+        assert "may have taken effect" in str(request.error)
+
+
 async def test_rows_that_a_process_with_a_volume_has_not_read_wait_for_the_next() -> None:
     assert deadline_s([WITH_VOLUME]) == 150
     async with linked() as (here, there, process):
