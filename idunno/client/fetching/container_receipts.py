@@ -15,7 +15,12 @@ from idunno.models.fetched.selection import folders_above
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.hosted.downloads import FETCHED_VARIABLE, IN_IMAGE, RECEIPTS
 
-_MODULES: Final = ("runner/downloads/repeats.py", "sandbox/child/after_import.py", "models/hosted/downloads.py")
+_MODULES: Final = (
+    "runner/downloads/repeats.py",
+    "sandbox/child/after_import.py",
+    "models/hosted/downloads.py",
+    "runner/downloads/free_port.py",
+)
 _PACKAGES: Final = re.compile(r".*/python3\.([89]|\d\d)/(site|dist)-packages")
 _RECEIPTS: Final = f"{IN_IMAGE}/{RECEIPTS}"
 _START: Final = f"""import os, pathlib
@@ -25,6 +30,9 @@ home = pathlib.Path("/{IN_IMAGE}")
 if "{FETCHED_VARIABLE}" in os.environ:
     Receipts(home, home).skip_downloads(has_network="{PORTS_VARIABLE}" in os.environ)
 else:
+    from .free_port import avoid_ports_in_use
+
+    avoid_ports_in_use()
     Receipts(home, home).record_downloads()
 """
 

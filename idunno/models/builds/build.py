@@ -13,6 +13,7 @@ from blake3 import blake3
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.builds.context import BuildContext
+from idunno.models.builds.here_documents import HERE_DOCUMENT, without_here_documents
 from idunno.models.builds.own_build import OwnBuild, own_build
 from idunno.models.builds.selection import Selection
 from idunno.models.dockerfiles.writing import WrittenDockerfile, write_dockerfile
@@ -72,7 +73,10 @@ class Build:
         return some_of([name for name, size in self.context.sizes().items() if size >= LARGE_BYTES])
 
     def missed_in(self, failure: str) -> Iterator[str]:
-        """Warnings on the hidden folders whose lack may have failed the build."""
+        """Warnings on what the build has lacked, if that may have failed it."""
+        rest = [line for line in lines_of(without_here_documents(self.text)) if '["/bin/sh"' not in line]
+        if any(map(HERE_DOCUMENT.search, rest)):
+            yield "the Dockerfile has a here-document that needs Docker's BuildKit, or a newer Podman than 4.3"
         for name, sign in _NEEDS_REPOSITORY.items():
             if self.context.left_out.get(f"{name}/") == HIDDEN and re.search(sign, failure):
                 yield f"{name}/ is left out: if the build needs it, add `!{name}/` to {IGNORE}"
@@ -93,7 +97,7 @@ class Build:
     def prepare(self, scratch: Path) -> list[str]:
         """Fill a private folder, and return the arguments of `build`. Raises OSError."""
         dockerfile, context = scratch / "Dockerfile", scratch / "context"
-        dockerfile.write_bytes(self.text.encode())
+        dockerfile.write_bytes(without_here_documents(self.text).encode())
         self.context.copy_to(context)
         words = ["--file", str(dockerfile)]
         if (service := self.project.service) is not None:

@@ -287,3 +287,11 @@ def test_a_download_at_every_start_is_skipped(client, call, hub, project):
     client.deploy("built", project, container=True, warm=WARM, told=told.append)
     assert not any(re.search("as on a worker|_idunno", line) for line in told), told
     assert (call("/lazy", b"photo"), hub.paths) == ('"old"', ["/eager.pt", "/a.pt"])
+
+
+def test_a_port_in_use_and_a_here_document_stop_no_deploy(client, call, hub, project):
+    app = APP.replace('int(os.environ["PORT"])', 'int(open("/port").read())')
+    steps = f"ARG AT={hub.server_port}\nEXPOSE $AT\nRUN python - <<EOF\nfrom io import *\nopen('/port', 'w').write('$AT')\nEOF\n"
+    write_files(project, {"app.py": app, "Dockerfile": DOCKERFILE.replace("RUN", f"{steps}RUN")})
+    client.deploy("built", project, container=True, warm=WARM)
+    assert call("/lazy", b"photo") == '"old"'

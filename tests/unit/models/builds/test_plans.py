@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
 
 import idunno
+from idunno.models.builds.here_documents import without_here_documents
 from idunno.models.builds.plans import plan_container
 from idunno.models.builds.versions import container_version
 from idunno.models.runs.dropped import dropped_flags
@@ -163,3 +165,18 @@ def test_what_cannot_apply_is_refused(path, options, message):
 def test_a_framework_with_sessions_is_recognised(command: str, code: str, expected: str) -> None:
     version = version_of({"Dockerfile": f"FROM python\nCOPY . .\nCMD {command}", "app.py": code})
     assert version.run_files.launch.container.framework == expected
+
+
+@pytest.mark.parametrize(
+    ("step", "script"),
+    [
+        ("<<-EOF\n\ta\n\tb\n\tEOF", "a\nb\n"),
+        ("a && \\\n cat <<'PY' >f\n# $b\nPYTHON\nPY", "a && \\\n cat <<'PY' >f\n# $b\nPYTHON\nPY\n"),
+        ("<<EOF\n#!/bin/bash\nEOF", None),
+        ("cat <<A <<B\nA\nB", None),
+        ("echo $((1<<n))", None),
+    ],
+)
+def test_a_here_document_becomes_a_call_of_the_shell(step, script):
+    around = "FROM a\nRUN b\nRUN --network=none {}\nCMD c\n".format
+    assert without_here_documents(around(step)) == around(json.dumps(["/bin/sh", "-c", script]) if script else step)
