@@ -24,6 +24,7 @@ from idunno.models.kinds.usage import files_below
 from idunno.models.requirements.install_options import python_warnings
 from idunno.models.signature import Signature
 from idunno.models.starts import pythons
+from idunno.models.timeouts import app_timeout_s
 from idunno.runner import old_pickles, relaxed
 from idunno.runner.adapters.code_errors import reason
 from idunno.runner.adapters.plugin import PluginModel
@@ -125,6 +126,10 @@ def _load(
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()
         )
         signature = replace(signature, in_place=in_place)
+        if model_kind.name == WEB:
+            signature = replace(
+                signature, timeout_s=app_timeout_s(signature.timeout_s, {*os.environ, *setup.variables})
+            )
         if (example := example_of(path)) is not None:
             signature = with_example(BatchedModel(model, signature), example)
     return model, signature

@@ -123,6 +123,7 @@ def test_downloads_are_private_files_that_later_versions_keep(cluster, client, c
     warm = f"POST /lazy file=@{tmp_path}/a.jpg"
     client.deploy("built", project, container=True, warm=warm, env_file=tmp_path / "hub.env", told=told.append)
     assert "  /app/lazy.pt (1.2 MB)" in told
+    assert client.signature("built").timeout_s == 300
     assert "not stored (with a secret's value): /app/login.txt" in told
     assert not any("as on a worker" in line for line in told)
     assert (call(), call("/lazy", b"photo")) == ('["old", "1"]', '"old"')

@@ -8,12 +8,13 @@ import signal
 import sys
 import threading
 import time
-from pathlib import Path
 from typing import Final
 
 from idunno.ipc.spawn import ending
 from idunno.models.hosted.web import SHUTDOWN_S, WebRequest
+from idunno.models.kinds.interface import Setup
 from idunno.models.kinds.run_files import RunFiles
+from idunno.models.timeouts import app_timeout_s
 from idunno.runner.interface.container import AppContainer
 from idunno.runner.interface.web import Receive, Send
 from idunno.runtimes.web.common.running import RunningApp
@@ -39,12 +40,12 @@ class ContainerApp(RunningApp):
     is_in_process = False
 
     def __init__(
-        self, container: AppContainer, address: Address, folder: Path, loop: asyncio.AbstractEventLoop
+        self, container: AppContainer, address: Address, setup: Setup, loop: asyncio.AbstractEventLoop
     ) -> None:
-        files = RunFiles.in_folder(folder)
-        super().__init__(loop, folder, min(files.toml.threads or REQUESTS_AT_ONCE, REQUESTS_AT_ONCE))
+        files = RunFiles.in_folder(setup.folder)
+        super().__init__(loop, setup.folder, min(files.toml.threads or REQUESTS_AT_ONCE, REQUESTS_AT_ONCE))
         self._container = container
-        overdue_s = OVERDUE_SHARE * (GATEWAY_TIMEOUT_S + (files.toml.timeout_s or 0.0))
+        overdue_s = OVERDUE_SHARE * (GATEWAY_TIMEOUT_S + app_timeout_s(files.toml.timeout_s, setup.variables))
         self._server = Server(Pool(address, self._on_port_closed), address[1], files.launch.route, overdue_s)
         self._room = asyncio.Semaphore(self.threads)
         self._cpu = SmoothCpu(container.cpu_s(), time.monotonic())

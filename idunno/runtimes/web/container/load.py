@@ -44,7 +44,7 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
     threading.Thread(target=loop.run_forever, name="web loop", daemon=True).start()
     server = _start(setup, settings, container, loop)
     warnings = _warnings(server, setup, settings)
-    app = ContainerApp(container, server.address, setup.folder, loop)
+    app = ContainerApp(container, server.address, setup, loop)
     route = RunFiles.in_folder(setup.folder).launch.route
     if route and setup.hosts:
         choose_name(app, route, setup.hosts)
