@@ -18,6 +18,9 @@ pytestmark = pytest.mark.cluster
 @pytest.fixture(scope="module")
 def plans(located):
     client, root = located
+    for job in client.jobs():  # `status` would sum up the warnings of other modules with ours
+        if job.state == "success":
+            client.forget(job.job)
     steps = make_column_transformer((OneHotEncoder(handle_unknown="ignore"), ["plan"]), remainder="passthrough")
     known = pd.DataFrame({"x": [1.0, 2.0], "plan": ["free", "paid"]})
     (root / "plans").mkdir()
