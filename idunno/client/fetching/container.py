@@ -60,7 +60,7 @@ class LocalContainer:
         try:
             await self._create(network, variables)
             for archive in offline_with or ():
-                await self._run("cp", "--archive", "-", f"{self._name}:/", source=archive.path)
+                await self._copy_in(archive)
             way = await self._way(choice.expected)
             start = [engine.name, "start", "--attach", self._name]
             running = asyncio.create_task(run_command(start, Deadline(LIFE_S, 0), settings.on_line))
@@ -125,7 +125,12 @@ class LocalContainer:
             file.unlink(missing_ok=True)
         if given := self._given_files():
             archive = await in_thread(write_archive, given, scratch)
-            await self._run("cp", "--archive", "-", f"{self._name}:/", source=archive.path)
+            await self._copy_in(archive)
+
+    async def _copy_in(self, archive: Archive) -> None:
+        """Podman leaves a copy of its input in TMPDIR. On macOS, it also has its socket there."""
+        variables = {"TMPDIR": str(self._settings.scratch)} if sys.platform == "linux" else {}
+        await self._run("cp", "--archive", "-", f"{self._name}:/", variables=variables, source=archive.path)
 
     def _given_files(self) -> list[Added]:
         """The folders of VOLUME, which a worker makes too, the receipts, and the certificates."""

@@ -13,7 +13,7 @@ from idunno.models.builds.build import Build
 from idunno.models.builds.plans import plan_container
 from idunno.models.builds.started_code import started_code
 from idunno.models.builds.versions import container_version
-from idunno.models.dockerfiles.libraries import MODULES
+from idunno.models.dockerfiles.libraries import MODULES, PROGRAMS
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
 from idunno.models.hosted.volumes import normal_path
@@ -62,6 +62,7 @@ def _needs(attempt: Attempt, found: FoundModel) -> Iterator[str]:
         modules, directory = started_code(attempt.build)
         code = Code.in_folder(attempt.build.project.folder, modules, options.variables)
         yield from _of_streamlit(attempt.build, code)
+        yield from _of_own_image(attempt.build, code)
     elif found.runtime in (WEB, "python"):
         code, directory = Code.of_version(found, options.variables), found.run_files.launch.directory
         yield from _of_sandbox(found, code)
@@ -83,6 +84,16 @@ def _of_streamlit(build: Build, code: Code) -> Iterator[str]:
     if readers and not any(name.endswith(".streamlit/secrets.toml") for name in build.context.sizes()):
         how = "let it read `os.environ`, and set that with `--secret NAME`"
         yield f"{readers[0]}: it reads `st.secrets`, but its image gets no .streamlit/secrets.toml: {how}"
+
+
+def _of_own_image(build: Build, code: Code) -> Iterator[str]:
+    """Its owner may have tried the app only outside the image, where the program is installed."""
+    may_install_more = re.search(r"\.sh\b|xargs|\$\(cat|--from", build.text)
+    if build.written is not None or may_install_more or not re.match(r"(.*/)?python(:|$)", build.recipe.base):
+        return
+    for name, file in programs_of(code):
+        if name in ("tesseract", "ffmpeg", "pdftoppm") and PROGRAMS[name].partition("-")[0] not in build.text:
+            yield f"{file}: it may run {name}, which {build.project.dockerfile} does not install: add Debian's {PROGRAMS[name]}"
 
 
 def _of_sandbox(found: FoundModel, code: Code) -> Iterator[str]:

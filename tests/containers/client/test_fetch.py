@@ -282,12 +282,14 @@ def test_a_variable_with_lines_reaches_the_app_and_not_the_engine(client, projec
     client.deploy("built", project, container=True, fetch=True, env={"CONTAINERS_CONF": "a\nb"})
 
 
-def test_a_download_at_every_start_is_skipped(client, call, hub, project):
+def test_a_download_at_every_start_is_skipped(client, call, hub, project, monkeypatch, tmp_path):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     told, always = [], f"urllib.request.urlretrieve('{os.environ['HF_ENDPOINT']}/a.pt', 'lazy.pt')"
     write_files(project, {"app.py": APP.replace("# more", always)})
     client.deploy("built", project, container=True, warm=WARM, told=told.append)
     assert not any(re.search("as on a worker|_idunno", line) for line in told), told
     assert (call("/lazy", b"photo"), hub.paths) == ('"old"', ["/eager.pt", "/a.pt"])
+    assert not list(tmp_path.glob("[0-9]*")), "Podman's copies of the weights are left"
 
 
 def test_a_port_in_use_and_a_here_document_stop_no_deploy(client, call, hub, project):

@@ -298,3 +298,10 @@ def test_a_refused_download_needs_no_container_although_there_is_a_dockerfile():
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} --fetch"]
+
+
+@pytest.mark.parametrize("step", ["", "RUN apt-get install -y tesseract-ocr"])
+def test_an_own_dockerfile_without_the_apps_program_gets_a_warning(step):
+    write_files(Path(), APP | {"app.py": FLASK + READS, "Dockerfile": IMAGE + step})
+    plan = dry_run(DeployRequest("rag", ".", project=ProjectOptions(container=True)), ".")
+    assert any("tesseract-ocr" in line for line in plan.warnings) == (not step)
