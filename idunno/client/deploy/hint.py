@@ -108,7 +108,8 @@ class Hint:
             how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
             return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
         self.choices = commands
-        return "\n".join([*lines, f"{self._gains(commands)}:", "", _lines(commands)])
+        instead = ". For that, run this instead" if any(map(_COMMAND.search, self.messages)) else ""
+        return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", _lines(commands)])
 
     def add_to(self, error: IdunnoError) -> None:
         self.messages.extend([str(error), *getattr(error, "__notes__", ())])

@@ -108,7 +108,7 @@ def _only_model(
         if (
             api
             or choices
-            or "which is not served" in str(refusal)
+            or "the sandbox does not run" in str(refusal)
             or not (servers := saved_models.unserved_servers(folder))
         ):
             raise

@@ -84,9 +84,8 @@ def _why_none(folder: Folder, *, has_draft: bool) -> list[str]:
     """What a folder with sources lacks."""
     texts = {name: folder.text(name) for name in folder.files if name.endswith(".py") and not TESTS.search(name)}
     why = ["it has no ASGI or WSGI app, no model file, and no model.py with a function predict(batch)"]
-    why += [f"{name} uses {used[1]}, which is not served" for name in texts if (used := _NO_API.search(texts[name]))][
-        :1
-    ]
+    servers = [f"{name} uses {used[1]}" for name in texts if (used := _NO_API.search(texts[name]))]
+    why += [f"{one}, which the sandbox does not run" for one in servers[:1]]
     why = why if texts and not has_draft else []
     if trainers := [name for name, text in texts.items() if re.search(r"(?<!json)\.(dump|save_model|save)\(", text)]:
         why.append(f"to get a model file, first run the script that saves one ({some_of(trainers, 3)})")
