@@ -31,7 +31,8 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
             command, env=cluster.environment(), capture_output=True, text=True, timeout=120, check=False
         )
         lines = [line for line in (done.stdout + done.stderr).splitlines() if line.startswith("warning: ")]
-        return {name for name in ("tesseract", "ffmpeg", "upload.pdf") if name in str(lines)}
+        seen = [line for line in lines if "it may run" not in line]  # that is read from the code
+        return {name for name in ("tesseract", "ffmpeg", "upload.pdf") if name in str(seen)}
 
     def upload():
         urllib.request.urlopen(cluster.json("models", "a")["urls"][-1], timeout=60).close()

@@ -38,7 +38,8 @@ def test_it_answers_as_under_its_own_command_or_the_difference_is_named(cluster,
     warnings = [line for line in said if line.startswith("warning:")]
     if app.differs:
         assert online != own  # else the cell shows nothing
-        assert [app.differs in line for line in warnings] == [True]
+        seen = [line for line in warnings if f"it may run {app.differs}" not in line]  # that is read from the code
+        assert [app.differs in line for line in seen] == [True]
         assert app.differs in cluster.command("models", name)
     else:
         assert (online, in_job, warnings) == (own, own[0], [])
