@@ -1,5 +1,5 @@
 # Spark, Dask and Ray on this machine alone, and a scikit-learn model, for test_engines.py and
-# bench/engines.py.
+# bench/connectors/engines.py.
 from __future__ import annotations
 
 import os

@@ -1,4 +1,4 @@
-# The figures of bench/membership.py, in worlds short enough
+# The figures of bench/cluster/membership.py, in worlds short enough
 # for every run of the tests.
 from __future__ import annotations
 

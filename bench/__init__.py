@@ -1,0 +1,1 @@
+"""Benchmarks, by subject. `python -m bench` lists them."""

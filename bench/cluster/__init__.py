@@ -1,0 +1,1 @@
+"""Membership, consensus, and what nodes cost."""

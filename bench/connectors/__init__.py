@@ -1,0 +1,1 @@
+"""Databases, object stores, brokers and data engines."""

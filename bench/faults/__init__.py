@@ -1,0 +1,1 @@
+"""Real clusters under failures and bad requests."""

@@ -1,0 +1,1 @@
+"""Models' processes: packages, the sandbox, and shared workers."""

@@ -1,0 +1,1 @@
+"""Batch jobs on stored inputs and on datasets."""

@@ -1,0 +1,1 @@
+"""Embeddings, chat and image models."""

@@ -1,0 +1,1 @@
+"""Canaries and accuracy tracking."""

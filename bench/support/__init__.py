@@ -1,0 +1,1 @@
+"""Clusters, load and data that benchmarks share."""
