@@ -1,6 +1,6 @@
 """An app in a container on one node, against the same image with `podman run --network host`.
 
-    python -m bench apps containers [--rounds 5] [--workers N]
+    python -m bench apps containers [--rounds 5] [--workers N] [--port N]
 
 Both sides have one container, whose uvicorn has a worker for each core. Requests to the declared
 route share connections, and each other request gets a new one, so both kinds are measured. It needs

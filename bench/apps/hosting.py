@@ -1,6 +1,6 @@
 """Web apps on one node, against uvicorn with uvloop, httptools and a worker for each core.
 
-    python -m bench apps hosting [--rounds 9] [--only TEXT]
+    python -m bench apps hosting [--rounds 9] [--only TEXT] [--port N]
 
 Flask is compared with a threaded gunicorn, if that is installed. Each case first runs until
 autoscaling has settled. The measured route is the declared one, so its rows are sampled.

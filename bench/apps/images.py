@@ -1,11 +1,14 @@
-"""Deploys of a large image on three nodes: the bytes and the time of those that follow a change of
-code, and how much each of our processes grows at the first one.
+"""The bytes, time and memory that deploys of a large image cost, on three nodes.
 
-python -m bench apps images [MEGABYTES [MEGABYTES]]: the image of each part, by default 1,000
-and 3,000. It needs what `scripts/test --containers` needs, and 23 GB of disk: 15 times the first
-image, and then 7 times the second. A deploy's time includes the start of the command and of the
-app, which is BusyBox's httpd, but not the build and the export. The baselines are a plain
-`podman load` of the same archive, and the memory after a deploy of a tiny image.
+    python -m bench apps images [MEGABYTES [MEGABYTES]]
+
+The first part measures deploys after a change of code, with an image of 1,000 MB by default. The
+second measures how much each of our processes grows at the first deploy of one of 3,000 MB.
+
+It needs what `scripts/test --containers` needs, and 23 GB of disk: 15 times the first image, and
+then 7 times the second. A deploy's time includes the start of the command and of the app, which is
+BusyBox's httpd, but not the build and the export. The baselines are a plain `podman load` of the
+same archive, and the memory after a deploy of a tiny image.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The memory that a large upload and idle WebSockets cost, at a container's node and at another.
 
-    python -m bench apps tunnels [--mib 2048] [--sockets 1000]
+    python -m bench apps tunnels [--mib 2048] [--sockets 1000] [--port N]
 
 Growth is a process's peak resident memory during a case, above what it had before the first one.
 The baseline is the same image with `podman run --network host`. It needs what `scripts/test

@@ -1,10 +1,10 @@
-"""Commits per second of three nodes in one process on the real disk, beside the
-disk's own sync rate.
+"""Commits per second of three nodes in one process, beside the disk's own sync rate.
+
+    python -m bench cluster consensus [--directory DIR] [--seconds 3]
 
 What is measured: propose -> append, sync, replicate, commit, apply, answer; messages are packed
 and unpacked as on the wire, without sockets. All three nodes share this one process and its
 interpreter lock: separate processes do better.
-Run: python -m bench cluster consensus [--directory DIR] [--seconds 3]
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """What the dashboard costs: the time to its first view, and CPU time while a page is open.
-Also the series of /metrics, and what the sample of a model's rows costs. It needs Chromium.
 
-Usage: python -m bench cluster dashboard [models] [seconds] [port]
+    python -m bench cluster dashboard [MODELS=20 [SECONDS=15 [PORT]]]
+
+It also counts the series of /metrics, and times the sampling of a model's rows. It needs Chromium.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """What an idle cluster costs: start-up time, and resident memory and CPU share of each node.
-The CPU share is that of the node, its gateway and its spare model process together.
 
-Usage: python -m bench cluster idle [nodes] [seconds]
+    python -m bench cluster idle [NODES=5 [SECONDS=60]]
+
+The CPU share is that of the node, its gateway and its spare model process together.
 """
 
 from __future__ import annotations

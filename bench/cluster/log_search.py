@@ -1,10 +1,11 @@
-"""Counting matches in ten logs of 60 MB on ten nodes, beside `rg` on the same
-files; and how long a line takes to reach its two copies.
+"""Counting matches in ten logs of 60 MB on ten nodes, beside `rg` on the same files.
 
-  python -m bench cluster log_search [--port 7400] [--without-rg] [--mb 60]
+    python -m bench cluster log_search [--port 7400] [--without-rg] [--mb 60]
 
 The limit is 1.5 times the time of `rg`, plus 40 ms. "client" is a connected Python client;
 "command" is `idunno grep -c` with the start of its interpreter.
+
+It also measures how long a line takes to reach its two copies.
 """
 
 import argparse

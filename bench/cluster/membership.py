@@ -1,8 +1,8 @@
-"""How fast and how truthful the failure detector is, beside its bounds. From the repository's top:
+"""How fast and how truthful the failure detector is, beside its bounds.
 
-python -m bench cluster membership [--kills 30] [--trios 16] [--minutes 60] [--large 1000]
-    [--only simulated|real|three|beside] [--seed 1] [--port 28400] [--beside DIR]
-    [--adapter serf.json] [--lock FILE]
+    python -m bench cluster membership [--kills 30] [--trios 16] [--minutes 60] [--large 1000]
+        [--only simulated|real|three|beside] [--seed 1] [--port 28400] [--beside DIR]
+        [--adapter serf.json] [--lock FILE]
 
 `--beside DIR`: DIR holds a peer's harness, membership.py, and its adapters/; ours and the peer are
 measured by it in turns. `simulated`: the shipped core in one process on a virtual clock

@@ -1,5 +1,6 @@
-"""What a call and a byte cost on the wire, plain and over TLS, beside the limit of
-the loopback itself.
+"""What a call and a byte cost on the wire, plain and over TLS, beside a bare loopback socket.
+
+    python -m bench cluster wire
 
 Two processes on one machine, uvloop: one serves, one asks. Small calls: 64 in flight on one
 connection. Bulk: one stream of 256 KiB items. The limit of bulk is a bare socket that sends the

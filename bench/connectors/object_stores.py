@@ -1,6 +1,7 @@
 """Scores 2 GB of Parquet from a bucket into the bucket, and reports each process's peak memory.
 
     python -m bench connectors object_stores [pandas] [spark] [--gb 2] [--columns 64] [--nodes 3]
+        [--port N]
 
 `pandas` is one object with pyarrow's default row groups of 1,048,576 rows. `spark` is a prefix with
 parts of 128 MB in Hive folders. It needs SeaweedFS (CONTRIBUTING.md), the extra `test`, and room

@@ -1,6 +1,6 @@
 """Messages per second of a stream through the ONNX digits model, on one node.
 
-    python -m bench connectors streams [--messages N] [--rounds N]
+    python -m bench connectors streams [--messages N] [--rounds N] [--only kafka|redis]
 
 Beside it runs a bare loop that consumes, produces and commits the same messages with the same
 library and no model. Kafka is librdkafka's mock broker; Redis is a real server.

@@ -1,7 +1,8 @@
-"""Wrong, cut, huge and slow bodies for one node. Each must get a clear error, and the memory of the
-node's processes must stay flat.
+"""Wrong, truncated, huge and slow request bodies for one node.
 
-    python -m bench faults bodies [--requests 100000]
+    python -m bench faults bodies [--requests 100000] [--port N]
+
+Each must get a clear error, and the memory of the node's processes must stay flat.
 """
 
 from __future__ import annotations

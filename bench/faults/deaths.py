@@ -1,11 +1,10 @@
-"""Ten real nodes, three of them killed at once, again and again, the scheduler among them in half
-of the rounds.
+"""Ten real nodes, of which three are killed at once, again and again.
 
-    python -m bench faults deaths [rounds=20] [nodes=10] [killed=3]
+    python -m bench faults deaths [ROUNDS=20 [NODES=10 [KILLED=3]]]
 
-While files are put without a pause; after each round the dead come back. In the end every file that
-was acknowledged is read back. Prints for each round how long no put succeeded, and what was refused
-or uncertain.
+The leader is among them in half of the rounds, and they restart after each. Files are put without
+a pause, and every acknowledged file is read back at the end. For each round, it prints how long no
+put succeeded, and which puts were refused or uncertain.
 """
 
 from __future__ import annotations

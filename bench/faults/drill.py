@@ -1,8 +1,10 @@
 """Checks on real nodes that problems are reported, that sound load is not, and what that costs.
 
-python -m bench faults drill problems             # causes and removes each kind, with a webhook
-python -m bench faults drill quiet [--minutes 20] # 20 % bad requests and a rolling restart
-python -m bench faults drill cost --against DIR   # CPU time per request, against another checkout
+    python -m bench faults drill PART [--minutes 20] [--against DIR] [--rounds 10] [--port N]
+
+problems  causes and removes each kind of problem, with a webhook
+quiet     20 % bad requests and a rolling restart, for --minutes
+cost      CPU time per request, against the checkout in DIR; each round takes 36 s
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""A mixed load on real nodes that are killed and frozen all along: is each answer right, and does
-anything grow?
+"""Checked puts, gets and deletions on real nodes that are killed and frozen all along.
 
-    python -m bench faults files [minutes=12] [nodes=6]
+    python -m bench faults files [MINUTES=12 [NODES=6]]
 
-Three users put, get and delete files of 100 bytes to 30 MB, each under his own names, so he knows
-what a get may say. Meanwhile one or two nodes at a time are killed (kill -9) or frozen. In the end
-every file is read once more, all are deleted, the trash is emptied, and what is left on the disks
-is told; each minute memory and open files of every node are.
+Three users put, get and delete files of 100 bytes to 30 MB. Each has names of their own, and so
+knows what a get may return. Meanwhile one or two nodes at a time are killed (kill -9) or frozen.
+Each node's memory and open files are printed every minute. At the end every file is read once
+more, all are deleted, the trash is emptied, and what is left on the disks is printed.
 """
 
 from __future__ import annotations

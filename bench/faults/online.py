@@ -1,7 +1,8 @@
-"""1,000 requests a second to the living nodes of three, two of which hold the model, while versions
-roll and processes and nodes die. No request may fail.
+"""1,000 requests a second while versions roll, and processes and nodes die.
 
-    python -m bench faults online
+    python -m bench faults online [--port N]
+
+Two of three nodes hold the model, and all living nodes are asked. No request may fail.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The CPU time that the audit hook for refusals adds to a call: `python -m bench hosting audit_hook`.
+"""The CPU time that the audit hook for refusals adds to a call.
+
+    python -m bench hosting audit_hook
 
 A hook cannot be removed, so forked processes with and without it take turns. Apps are called
 directly, without a server, which overstates the hook's share of a request.

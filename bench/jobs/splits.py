@@ -1,8 +1,7 @@
 """What a dataset job of very many splits costs the leader, the ledger and the planner.
 
-    python -m bench jobs splits dispatch
-    python -m bench jobs splits cluster --workers 4 --splits 400
-    python -m bench jobs splits cores
+    python -m bench jobs splits dispatch|cluster|cores [--splits 100000] [--workers 100] [--slots 1]
+        [--measured SPLITS]
 
 `dispatch` runs the real dispatcher and state machine in virtual time, without Raft, RPCs, planning
 and commit. Its workers are light, with the real prefetch. A split is fetched for 30 ms, computed
@@ -13,7 +12,7 @@ its workers. Each split is a file in S3 and takes 2 to 2.4 s, and each request t
 Computing takes no virtual time, so the leader never falls behind: its CPU time says when it would.
 That time includes the simulated network and disk and the heartbeats, of which more slots leave less
 to each split. It includes neither TLS nor system calls. One process applies the log for all nodes,
-so it is too slow for the full size.
+so it is too slow for the full size: try `--workers 4 --splits 400`.
 
 `cores` runs the computations of planning and committing in real time.
 """

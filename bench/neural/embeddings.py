@@ -1,8 +1,7 @@
 """all-MiniLM-L6-v2 on paragraphs of mixed length, beside other servers and libraries.
 
-    python -m bench neural embeddings http --infinity PROGRAM --llama-server PROGRAM
-    python -m bench neural embeddings job
-    python -m bench neural embeddings engine
+    python -m bench neural embeddings http|job|engine [--infinity PROGRAM] [--llama-server PROGRAM]
+        [--rounds 3] [--port N]
 
 http    /v1/embeddings with batches, and with single texts on several connections
 job     a job beside sentence-transformers in a script, and with int8 beside the bare engine

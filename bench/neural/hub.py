@@ -1,6 +1,6 @@
 """Seconds from `idunno deploy` of MiniLM on a new cluster to its first vector.
 
-    python -m bench neural hub [--nodes 1 3 5]
+    python -m bench neural hub [--nodes 1 3 5] [--port N]
 
 The first run fills the hub's cache, and is not counted. pip needs an index on the local network.
 """

@@ -1,9 +1,11 @@
 """CPU time of networks on one thread: the median of alternating rounds, without a cluster.
 
-    python -m bench neural networks fold MODEL...           image models, exported with and without folding
-    python -m bench neural networks jpeg MODEL PHOTO...     with and without `reduce_jpeg`
-    python -m bench neural networks pt2 MODEL               an exported program beside the ONNX graph
-    python -m bench neural networks int8 MODEL              a text encoder in float32 and in int8
+    python -m bench neural networks CASE MODEL ...
+
+fold MODEL...         image models, exported with and without folding
+jpeg MODEL PHOTO...   with and without `reduce_jpeg`
+pt2 MODEL             an exported program beside the ONNX graph
+int8 MODEL            a text encoder in float32 and in int8
 
 MODEL is a folder from the hub. It needs PyTorch and transformers in this environment, and timm for
 timm's models. Each photo is first resampled to 4000 x 3000, and saved with a quality of 92.

@@ -1,6 +1,7 @@
 """How fast the gateway answers, each metric beside its limit or its peer in the same minute.
 
-    python -m bench online gateway [ROW ...] [--mosec PYTHON]
+    python -m bench online gateway [ROW ...] [--mosec PYTHON] [--connections 1 16 64] [--rounds 7]
+        [--port N]
 
 digits      one image of 64 values a request, beside mosec. PYTHON is that of an environment with
             `mosec onnxruntime numpy msgspec`; without it only idunno is measured

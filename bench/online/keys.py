@@ -1,9 +1,9 @@
 """Requests per second with a limited key against an ordinary one, in alternating runs.
 
+    python -m bench online keys [--rounds 30] [--connections 64] [--keys-optional] [--port N]
+
 Both keys have a rate limit above saturation. The address is on loopback and requires keys, so both
 pass all checks, and no TLS hides the difference. A second ordinary key shows the noise.
-
-    python -m bench online keys [--rounds 30] [--connections 64] [--keys-optional]
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 python -m bench.peers.agent DIR
 
-For harnesses that stamp lines when they arrive (bench/peers/serf.py). A node directory is named n1, n2,
-..., and so is its node.
+For harnesses that stamp lines when they arrive (bench/peers/serf.py). A node directory is named
+n1, n2, ..., and so is its node.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""The digits model behind mosec, for bench/online/gateway.py. It reads and writes the same JSON as the
-gateway, with the same library."""
+"""The digits model behind mosec, for bench/online/gateway.py. It reads and writes the same JSON
+as the gateway, with the same library."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The peer of engines.py: a booster inside the engine, as a skilled user writes it.
+"""For bench/connectors/engines.py: a booster inside the engine, as a skilled user writes it.
 
 Executors import this module, so each process loads the booster once. It gets a matrix, and no
 DataFrame or DMatrix. The result has the columns of idunno's predictor.

@@ -1,7 +1,9 @@
 """What tracking costs a request, and how long labels take, on three nodes.
 
-    python -m bench rollouts accuracy requests   the same model, tracked and not; needs wrk
-    python -m bench rollouts accuracy labels     a million labels by request id and by a job's key
+    python -m bench rollouts accuracy requests|labels [--rows 1000000] [--rounds 7] [--port N]
+
+requests   the same model, tracked and not; needs wrk
+labels     a million labels by request id and by a job's key
 
 It needs scikit-learn and pandas. Each accuracy is compared with scikit-learn's.
 """

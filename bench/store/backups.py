@@ -1,9 +1,10 @@
-"""A backup of three nodes to SeaweedFS and a restore from it, beside bare puts and gets of as many
-objects.
+"""A backup of three nodes to SeaweedFS and a restore, beside bare puts and gets of as many objects.
 
-python -m bench store backups [MEGABYTES [SMALL_FILES]]: by default one file of 1,000 MB, then 2,000
-files of 20 kB. It needs `weed`. The commands' times include their start. Unlike the bare
-transfers, a backup also reads the objects from the nodes, and a restore syncs each to the disk.
+    python -m bench store backups [MEGABYTES [SMALL_FILES]]
+
+By default it takes one file of 1,000 MB, then 2,000 files of 20 kB. It needs `weed`. The commands'
+times include their start. Unlike the bare transfers, a backup also reads the objects from the
+nodes, and a restore syncs each to the disk.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""The file store's metrics: five real nodes on this machine, four copies, synced; limits from the
-same run.
+"""The file store on five real nodes, with four synced copies, beside the disk's own limits.
 
-Usage: python -m bench store files [--rows put,get,small,repair] [--runs 3] [--mb 500] [--kills 10]
-       [--dir DIR]
+    python -m bench store files [--rows put,get,small,repair] [--runs 3] [--mb 500] [--kills 10]
+        [--dir DIR] [--nice N] [--port N]
 
 Rows: a large put and get beside `cp` + fsync; puts and gets of 4 KB files, 1 and 64 in flight;
 CPU seconds of all nodes and the client; peak memory; how late the nodes' loops ran meanwhile;
 how soon 40 MB that were lost with a node have their copies again. The client is a process of its
-own (`bench/support/files_client.py`), through the node's Unix socket. `machine` is how busy the two cores
-were before the bench began: with others at work only ratios of one run say something.
+own (`bench/support/files_client.py`), through the node's Unix socket. `machine` is how busy the
+cores were before the run: on a busy machine, only the ratios within a run mean something.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""A backup and a restore of many files: time, memory, and how long the loop is
-held.
+"""A backup and a restore of many files: CPU time, memory, and how long the loop is held.
 
-python -m bench store recovery [FILES [snapshot]]: makes a machine with that many files of one version
-(default 1,000,000), writes it as a node and a client would write a backup, beside the bare
-encoding of the same rows; reads it back and, unless told not to, restores it into a new
-directory. Times are CPU times.
+    python -m bench store recovery [FILES=1000000 [snapshot]]
+
+It fills a state machine with that many files of one version, and writes a backup as a node and a
+client would, beside the bare encoding of the same rows. It reads the backup back, and restores it
+into a new directory; `snapshot` skips the restore.
 """
 
 from __future__ import annotations

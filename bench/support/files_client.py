@@ -1,5 +1,5 @@
-"""The client process of bench/store/files.py: orders as JSON lines on standard input, answers as JSON
-lines on standard output."""
+"""The client process of bench/store/files.py: orders as JSON lines on standard input, answers as
+JSON lines on standard output."""
 
 from __future__ import annotations
 

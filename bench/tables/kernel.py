@@ -1,11 +1,12 @@
-"""Tree models in idunno, in their own libraries, and in oneDAL, YDF and lleaves: CPU time on one
-thread, from columns to probabilities.
+"""Tree models in idunno, in their own libraries, and in oneDAL, YDF and lleaves.
+
+    python -m bench tables kernel [--keep DIR] [--models NAME ...] [--rows 65536] [--rounds 5]
+
+It measures CPU time on one thread, from columns to probabilities. lleaves compiles for some
+minutes, unless DIR has its code from an earlier run. It needs:
 
     pip install -e . catboost lightgbm pandas scikit-learn xgboost-cpu \\
         scikit-learn-intelex treelite ydf lleaves 'llvmlite<0.45'
-    python -m bench tables kernel --keep DIR
-
-lleaves compiles for some minutes, unless DIR has its code from an earlier run.
 
 idunno runs as in a model process, on the arrays of its signature; a classifier also gives labels.
 Each other contestant gets a finished matrix, in the type, order and configuration that is fastest

@@ -1,6 +1,6 @@
 """Spark ML pipelines on one node, beside Spark's own `transform` on the same cores.
 
-    python -m bench tables spark_ml [--rows N]
+    python -m bench tables spark_ml [--rows N] [--port N]
 
 forest  an indexer, a one-hot encoder, 20 numbers, and 100 trees of depth 5
 linear  the same columns, a scaler, and logistic regression

@@ -1,12 +1,15 @@
-"""Three real nodes against etcd in the same run: commits, reads, failover; the
-machine's memory, and its snapshot sent.
+"""Commits, reads and failover of three real nodes, against etcd in the same run.
+
+    python -m bench cluster coordinator [ROW ...] [--etcd DIR --etcd-python PYTHON] [--seconds 6]
+        [--trials 20] [--files 1000000] [--directory DIR]
+
+The rows are puts1, puts16, puts64, reads64, killed, frozen, cut, plain, memory (of a state machine
+with --files files) and sent (its snapshot). By default, all are measured.
 
 Ours: the shipped node, TLS between all, every acknowledgement synced on three nodes; clients are
 the shipped client's sessions over TLS, at most 8 connections, puts of 256-byte files (an entry of
 about 500 bytes). etcd: no TLS, its own defaults. Every row alternates with etcd's, so that both
 meet the same machine; the load average stands beside the table.
-Run: python -m bench cluster coordinator [--etcd DIR/peers/cluster --etcd-python PYTHON] [--seconds 6]
-[--trials 20] [ROWS...]
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 # prints JSON lines.
 #
 # The peers' script is loaded from where it lies (argument 1) for its cluster of three and its
-# hand-encoded messages; nothing of it is kept here. Run by bench/cluster/coordinator/__main__.py; alone: PYTHON
-# etcd_side.py PEERS puts 64 6 | reads 64 6 | killed 5 | frozen 5 | cut 5
+# hand-encoded messages; nothing of it is kept here. __main__.py runs this file. To run it alone:
+# PYTHON etcd_side.py PEERS puts 64 6 | reads 64 6 | killed 5 | frozen 5 | cut 5
 from __future__ import annotations
 
 import asyncio

@@ -1,4 +1,5 @@
-# What a rule decides, and how often that is wrong. bench/rollouts/canary_rules.py has many more runs.
+# What a rule decides, and how often that is wrong.
+# bench/rollouts/canary_rules.py has many more runs.
 from __future__ import annotations
 
 import random
