@@ -9,6 +9,7 @@
 # Rule 4: the agent does not trust the child. It kills a child whose response cannot be decoded.
 from __future__ import annotations
 
+import signal
 import struct
 from typing import Annotated, Any, Final, TypeAlias
 
@@ -40,6 +41,12 @@ EDGE_BYTES: Final = 4 * 1024 * 1024
 """Enough for the footer of a Parquet file with 30,000 column chunks."""
 RANGES_MAX: Final = 64
 """The head, the rows of a check and the ends of the file take about 20."""
+STACK_SIGNAL: Final = signal.SIGTERM
+"""It makes a model's process print the stacks of its threads, and end."""
+MODEL_NICE: Final = 5
+"""The node has priority: its heartbeats and the syncs of its log must not wait for a model."""
+THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
+"""Libraries read these when they are imported. Without them each model would take all cores."""
 
 
 class Prepare(msgspec.Struct, frozen=True, tag="prepare"):

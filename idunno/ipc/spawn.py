@@ -15,12 +15,6 @@ from idunno.base.tasks import RUN_MODULE, start_process
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.start_slots import StartSlots
 
-STACK_SIGNAL: Final = signal.SIGTERM
-"""It makes a model's process print the stacks of its threads, and end."""
-MODEL_NICE: Final = 5
-"""The node has priority: its heartbeats and the syncs of its log must not wait for a model."""
-THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
-"""Libraries read these when they are imported. Without them each model would take all cores."""
 INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
 HASH_SEED: Final = {"PYTHONHASHSEED": "0"}
 """For processes of models, so that a set of strings has one order in all of them. It is the same

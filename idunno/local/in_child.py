@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import IO, Final
 
 from idunno.base.errors import DeadlineExceeded, ModelFailed, Unavailable, from_code
-from idunno.ipc.spawn import HASH_SEED, THREAD_VARIABLES, VARIABLES, ending
+from idunno.ipc.control import THREAD_VARIABLES
+from idunno.ipc.spawn import HASH_SEED, VARIABLES, ending
 from idunno.local.messages import Failed, Load, Loaded, Message, Run, RunResult, Working, receive, send
 from idunno.models import model_toml
 from idunno.models.signature import Signature

@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed, RowsInteract
+from idunno.base.garbage import lasting
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
 from idunno.features.drift.runner import Sampler
@@ -44,6 +45,9 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.ipc import control
 from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
+    MODEL_NICE,
+    STACK_SIGNAL,
+    THREAD_VARIABLES,
     Answer,
     Continue,
     Count,
@@ -73,7 +77,6 @@ from idunno.ipc.control import (
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
-from idunno.ipc.spawn import MODEL_NICE, STACK_SIGNAL, THREAD_VARIABLES
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import model_toml, objects
 from idunno.models.hosted.execution import ModelPart
@@ -488,15 +491,15 @@ def main() -> None:
     pipe = AgentPipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     if PACKAGES not in os.environ and HAS_CONTAINER not in os.environ:
-        import onnxruntime  # a warm process has its runtime imported before there is a model
+        with lasting():
+            import onnxruntime  # a warm process has its runtime imported before there is a model
 
-        import_object(kind("onnx").load)  # these imports are half of the time of a small load
+            import_object(kind("onnx").load)  # these imports are half of the time of a small load
         # Some builds do not know the variable that the sandbox sets.
         onnxruntime.disable_telemetry_events()
     # Pillow's warnings are about EXIF and other things beside the pixels.
     warnings.filterwarnings("ignore", module="PIL")
     # Outputs are millions of small values without cycles, which the collector would scan.
-    gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 50, 100)
     # After the imports, so that busy models cannot delay the start of this process.
     os.nice(MODEL_NICE)

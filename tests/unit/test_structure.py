@@ -236,6 +236,12 @@ def test_what_runs_a_node_loads_little_before_the_collector_is_off() -> None:
     assert done.stdout.strip() == "[]"
 
 
+def test_a_model_process_starts_without_asyncio() -> None:
+    code = "import sys, idunno.runner.main; print([m for m in ('asyncio', 'ssl', 'pyarrow') if m in sys.modules])"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert done.stdout.strip() == "[]"
+
+
 def test_nothing_from_outside_is_unpickled_or_evaluated() -> None:
     writer = TOP / "features/notebook/client/pickling.py"
     assert not re.search(r"\.(loads?|Unpickler)\b", writer.read_text())

@@ -8,6 +8,7 @@
 #         it has an environment, whose packages must take precedence.
 from __future__ import annotations
 
+import gc
 import importlib
 import json
 import os
@@ -64,6 +65,7 @@ class Plan(NamedTuple):
 
 
 def launch() -> None:
+    gc.disable()  # modules last as long as the process, so searching them finds nothing
     module, plan = sys.argv[1], Plan(*json.loads(sys.argv[2]))
     del sys.argv[1:3]
     standard = list(sys.path)
@@ -118,7 +120,10 @@ def launch() -> None:
         os.environ[PACKAGES] = plan.environment
         packages.use_libraries(plan.environment, plan.write)
         packages.use_environment(plan.environment, standard, plan.path)
-    importlib.import_module(module).main()
+    entry = importlib.import_module(module)
+    gc.freeze()
+    gc.enable()
+    entry.main()
 
 
 def _compile(folder: str) -> None:

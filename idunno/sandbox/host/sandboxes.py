@@ -22,7 +22,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from idunno.ipc.spawn import HASH_SEED, INHERITED, MODEL_NICE, VARIABLES
+from idunno.ipc.control import MODEL_NICE
+from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.volumes import SIZE_MAX
 from idunno.sandbox.child import java, launcher

@@ -31,6 +31,7 @@ from idunno.ipc import control
 from idunno.ipc.activity import Symptom
 from idunno.ipc.control import (
     SOURCES_MAX,
+    STACK_SIGNAL,
     Answer,
     Answered,
     Continue,
@@ -65,7 +66,7 @@ from idunno.ipc.control import (
 )
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
-from idunno.ipc.spawn import STACK_SIGNAL, ending
+from idunno.ipc.spawn import ending
 from idunno.jobs.datasets.pieces import Piece
 from idunno.models import model_toml
 from idunno.models.hosted.devices import Gpu

@@ -19,7 +19,8 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.training.service import starvation
 from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Training
-from idunno.ipc.spawn import MODEL_NICE, ending
+from idunno.ipc.control import MODEL_NICE
+from idunno.ipc.spawn import ending
 from idunno.models import kinds, requirements
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.host.one_shot import finished
