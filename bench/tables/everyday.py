@@ -1,16 +1,18 @@
 """Seven table models as people write them, on one node, beside a script and FastAPI.
 
     python -m bench tables everyday [--trained DIR] [--models NAME ...] [--cases CASE ...]
+        [--rows N] [--rounds 3] [--seconds 1] [--no-accelerate] [--no-install] [--port N]
 
-job        `idunno infer` of 300,000 rows against everyday/with_script.py, both as whole commands
-online-1   requests of one row on 1 connection, against everyday/with_fastapi.py under uvicorn
+job        `idunno infer` of 300,000 rows against with_script.py, both as whole commands
+online-1   requests of one row on 1 connection, against with_fastapi.py under uvicorn
 online-16  the same on 16 connections
 web        with_fastapi.py itself as a web app, on 16 connections
 memory     the model's largest process after a job and requests, against `accelerate = false`
 
 The peers run the model as it is, on all cores. The two sides take turns, and their outputs are
 compared. Ratios are medians over the rounds: of speed, or of memory. It needs wrk, a package index,
-and polars, orjson, fastapi, uvicorn[standard] and the models' libraries in this environment.
+and polars, orjson, fastapi, uvicorn[standard] and the models' libraries in this environment. With
+--no-install, the models use these instead of an index. The peers are in bench/peers/everyday.
 """
 
 from __future__ import annotations
@@ -89,6 +91,8 @@ class Contest:
         pins = "".join(f"{package}=={version(package)}\n" for package in ("fastapi", "orjson", "uvloop"))
         # The same for all, so that they are installed once.
         (folder / "requirements.txt").write_text((self.model / "requirements.txt").read_text() + pins)
+        if self.options.no_install:
+            (folder / "requirements.txt").write_text("")
         if not accelerate:
             (folder / "model.toml").write_text("accelerate = false\n")
         for file in ("with_fastapi.py", "scorer.py") if web else ():
@@ -152,13 +156,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=1, help="of each burst of requests")
     parser.add_argument("--no-accelerate", dest="accelerate", action="store_false")
+    parser.add_argument("--rows", type=int, default=300_000, help="of the table, unless --trained has one")
+    parser.add_argument("--no-install", action="store_true", help="models use this environment's packages")
     parser.add_argument("--port", type=int, default=27_600, help="the first of three")
     options = parser.parse_args()
     ratios = defaultdict(list)
     with HttpCluster(1, options.port) as cluster:
         options.trained = options.trained or cluster.directory / "trained"
         if not (options.trained / "rows.parquet").exists():
-            subprocess.run([sys.executable, PEERS / "make.py", options.trained], check=True)
+            subprocess.run([sys.executable, PEERS / "make.py", options.trained, str(options.rows)], check=True)
         print("| Model | Case | idunno | Peer | Ratio |\n" + "| --- " * 5 + "|")
         for name in options.models:
             for case, ours, theirs, ratio in Contest(cluster, name, options).results():

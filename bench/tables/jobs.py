@@ -1,10 +1,12 @@
 """Scoring a table from file to file: `idunno infer` on one node, beside a tuned Polars script.
 
     python -m bench tables jobs [--rows N] [--runs N] [--models xgb rf ...] [--formats csv parquet]
+        [--no-install] [--port N]
 
 Both are whole commands, with their imports; the model is deployed before. Each run has a new input,
 and times the two in turn. Their outputs are compared. Times are medians. It needs polars, pandas,
-scikit-learn, xgboost, lightgbm and catboost in this environment.
+scikit-learn, xgboost, lightgbm and catboost in this environment. With --no-install, the models use
+these, so no package index is needed.
 
 A job saves the import and the load of the model, and pays for upload, planning and download.
 """
@@ -67,6 +69,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--models", nargs="+", choices=tables_data.MODELS, default=list(tables_data.MODELS))
     parser.add_argument("--formats", nargs="+", choices=FORMATS, default=FORMATS)
+    parser.add_argument("--no-install", action="store_true", help="models use this environment's packages")
     parser.add_argument("--port", type=int, default=27_500)
     options = parser.parse_args()
     table, inputs = pl.from_pandas(tables_data.table(options.rows)), 0
@@ -76,6 +79,8 @@ def main() -> None:
         print("model  format   idunno  Polars  speed ratio  peak MB")
         for name in options.models:
             model = tables_data.make(directory.parent, name)
+            if options.no_install:
+                model.with_suffix(".requirements.txt").touch()
             cluster.deploy(name, model)
             for suffix in options.formats:
                 source, ours, theirs = (directory.parent / f"{stem}.{suffix}" for stem in ("input", "ours", "theirs"))

@@ -1,15 +1,16 @@
 """Requests of one JSON row to models of tables, beside the same models behind a tuned FastAPI.
 
-    python -m bench tables online [MODEL ...]
+    python -m bench tables online [MODEL ...] [--rounds 3] [--no-install] [--port N]
 
 xgb, lgb500, cat500, rf, lr
-             models of tables_data.py, at 1 and 16 connections
+             models of bench/support/tables_data.py, at 1 and 16 connections
 library      lr with `accelerate = false`, at 1 connection, as the next two
 function     lr with a FunctionTransformer as its first step
 python       a model.py that takes a DataFrame, and calls lr
 
 It needs wrk, and fastapi, uvicorn[standard], orjson and the models' libraries in this environment.
-Before it is timed, each server's responses are compared with the library's.
+Before it is timed, each server's responses are compared with the library's. With --no-install, the
+models use this environment's packages, so no package index is needed.
 
 A request to idunno crosses two processes, so one client gains little where the library's call is
 cheap. Many clients gain from batching.
@@ -109,6 +110,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("models", nargs="*", metavar="MODEL", help="default: all")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--no-install", action="store_true", help="models use this environment's packages")
     parser.add_argument("--port", type=int, default=18200, help="the first of three")
     options = parser.parse_args()
     if unknown := set(options.models) - set(CONNECTIONS):
@@ -122,6 +124,8 @@ def main() -> None:
             servers = {cluster.address("n1"): cluster.pid("n1"), f"127.0.0.1:{options.port + 2}": process}
             print("| model | connections | requests/s of idunno, FastAPI | CPU a request, us | ratio |")
             for name, file in files.items():
+                if options.no_install:
+                    file.with_name("requirements.txt").touch()
                 cluster.command("deploy", name, str(file.parent))
                 targets = [Target(f"http://{address}/models/{name}", pid, body) for address, pid in servers.items()]
                 for target in targets:

@@ -1,4 +1,4 @@
-"""Trains the models into the given folder."""
+"""Trains the models and writes their table: make.py FOLDER ROWS."""
 
 import json
 import pathlib
@@ -36,7 +36,7 @@ out.mkdir(parents=True, exist_ok=True)
 sys.path.insert(0, str(out))
 from steps import Ratios  # noqa: E402 - it was written just now
 
-random, n = np.random.default_rng(0), 300_000
+random, n = np.random.default_rng(0), int(sys.argv[2])
 numbers, texts = [f"f{i}" for i in range(14)], ["plan", "city"]
 rows = pd.DataFrame(random.normal(size=(n, 14)).round(4), columns=numbers)
 rows["spend"] = random.exponential(50, n).round(2)
