@@ -5,13 +5,15 @@
 #         body, and report the errors.
 # Rule 2: the readers also decide which key is which column, once for each list of keys: they read
 #         an object with these keys whose values are its positions.
+# Rule 3: most clients send one object with the same keys each time. So a typed decoder for the
+#         latest keys is tried first, which checks and orders the values in C.
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from functools import lru_cache
-from operator import contains
+from functools import lru_cache, reduce
+from operator import contains, or_
 from types import NoneType
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -32,6 +34,8 @@ BYTES_MAX: Final = 100 * 1024
 COLUMNS_MAX: Final = 10_000
 """No more fit into such a body."""
 PROBES_KEPT: Final = 32
+TYPED_KEYS_MAX: Final = 1000
+"""A typed decoder searches its fields for each key."""
 _PLAIN: Final = frozenset((float, int, str, bool, NoneType))
 _COLUMN_TYPES: Final = {
     float: Column("", "float64"),
@@ -44,7 +48,7 @@ _EXACT_MAX: Final = 2**53
 _begins_with_object: Final = re.compile(rb"\s*+\[?\s*+\{").match
 _decode: Final = msgspec.json.Decoder().decode
 
-Cells: TypeAlias = list[Any]
+Cells: TypeAlias = Sequence[Any]
 """A row's values, in the order of the model's inputs."""
 
 
@@ -62,6 +66,8 @@ class RecordReader:
     def __init__(self, signature: Signature, open_json: Callable[[bytes], AbstractContextManager[Reader]]) -> None:
         self.signature, self._open_json = signature, open_json
         self._probe = lru_cache(PROBES_KEPT)(self._read_probe)
+        self._decoder_of = lru_cache(PROBES_KEPT)(self._make_decoder)
+        self._decoder: msgspec.json.Decoder[Any] | None = None
         specs = signature.inputs if not takes_raw(signature) and all(map(_holds_columns, signature.inputs)) else ()
         cells = [spec for spec in specs for _ in range(row_size(spec) or 0)]
         self._types = list(map(_cell_types, cells))
@@ -77,6 +83,12 @@ class RecordReader:
 
     def records(self, body: memoryview, kind: str) -> Records | None:
         """For a model of tensors. None: the values do not plainly have the model's types."""
+        if self._decoder is not None and not kind and len(body) <= BYTES_MAX:
+            try:
+                values = msgspec.structs.astuple(self._decoder.decode(body))
+                return Records([values[: len(self._types)]], "", ())
+            except (msgspec.MsgspecError, UnicodeDecodeError):
+                self._decoder = None
         found = self._read(body, kind) if self._types else None
         if found is None or len(found.rows[0]) != len(self._types):
             return None
@@ -150,8 +162,30 @@ class RecordReader:
                 return None
         if (probe := self._probe(keys, objects is value)) is None:
             return None
+        if objects is not value and self._types:
+            self._decoder = self._decoder_of(keys)
         rows = [list(map(list(one.values()).__getitem__, probe.rows[0])) for one in objects]
         return Records(rows, probe.note, probe.columns)
+
+    def _make_decoder(self, keys: tuple[str, ...]) -> msgspec.json.Decoder[Any] | None:
+        """A decoder of objects with exactly these keys, whose first fields are the model's columns.
+        None if the order of the keys matters, which it would not check."""
+        columns = self._column_keys(keys)
+        if len(keys) > TYPED_KEYS_MAX or len(columns) != len(self._types) or columns != self._column_keys(keys[::-1]):
+            return None
+        unused = [key for key in keys if key not in columns]
+        names = {f"field_{at}": key for at, key in enumerate(columns + unused)}
+        unions = [reduce(or_, types) for types in self._types + [_PLAIN] * len(unused)]
+        fields = list(zip(names, unions, strict=True))
+        try:
+            return msgspec.json.Decoder(msgspec.defstruct("Row", fields, rename=names, forbid_unknown_fields=True))
+        except ValueError:  # a key has a character that JSON escapes, or feeds two columns
+            return None
+
+    def _column_keys(self, keys: tuple[str, ...]) -> list[str]:
+        """The key of each of the model's columns. Empty if the readers object, or have a note."""
+        probe = self._probe(keys, False)
+        return [] if probe is None or probe.note else [keys[position] for position in probe.rows[0]]
 
     def _read_probe(self, keys: tuple[str, ...], is_listed: bool) -> Records | None:
         """Read an object whose values are their positions. None: it is not one row."""

@@ -54,6 +54,7 @@ def requests(draw: st.DrawFn) -> list[object]:
 
     def record() -> dict[str, object]:
         keys = draw(KEYS) if draw(st.integers(0, 15)) == 15 else usual
+        keys = draw(st.permutations(keys)) if draw(st.integers(0, 3)) == 3 else keys
         plain = [WORDS if key in ("plan", "data", "id") else NUMBERS for key in keys]
         return {key: draw(ODD if draw(st.integers(0, 15)) == 15 else one) for key, one in zip(keys, plain, strict=True)}
 
@@ -94,6 +95,10 @@ def described(batch: Batch) -> object:
 @example([{"a": 1, "plan": "pro", "b": 2}, {"a": None, "plan": None, "b": 2}], MIXED, True, "", None)
 @example([{"a": 1, "plan": "new", "b": 2}, [1], {"a": 1, "plan": "pro", "b": 2}], MIXED, True, "", None)
 @example([{"a": 2**60 + 2**36 + 1, "b": 1}], INPUTS[2], True, "", None)
+@example([{"a": 1, "b": 2}, {"b": 3, "a": 4}], INPUTS[2], True, "", None)
+@example([{"a": 1, "b": 2}, {"b": 3, "a": 4}, {"a": True, "b": 2}, {"a": 1}], INPUTS[1], True, "", None)
+@example([{"a": 1, "b": 2, 'x"': 3}] * 2, INPUTS[1], True, "", None)
+@example([{"a": 1, "b": 2, "data": 3}, {"a": 1, "b": 2, "data": [[5, 6]]}], INPUTS[1], True, "", None)
 @example([{"a": 1e5}, {"a": 1}], INPUTS[3], True, "", None)
 @example([{"0": 1, "1": 2}], INPUTS[3], True, "", None)
 @example([{"a": 1, "b": "", "c": True, "d": 0.5}, {"a": 2**63}, [{"a": 1}, {"a": 0.5}]], INPUTS[-2], True, "", None)
@@ -112,3 +117,10 @@ def test_only_the_first_request_with_its_keys_opens_a_reader(inputs: tuple[Tenso
     with patch.object(formats, "open_source", wraps=formats.open_source) as opened:
         batch = read(model_of(inputs), values)
     assert (batch.rows, len(batch.groups), opened.call_count) == ([1] * 5, 1, 1)
+
+
+def test_later_objects_with_the_same_keys_are_decoded_with_their_types():
+    values = [{"id": "c1", "a": 1, "b": 2}, {"b": 4.5, "id": 7, "a": 3}]
+    with patch.object(RecordReader, "_read", autospec=True, side_effect=RecordReader._read) as untyped:
+        ((group, _),) = read(model_of(INPUTS[1]), values).groups
+    assert (group.rows["input"].tolist(), untyped.call_count) == ([[2, 1], [4.5, 3]], 1)

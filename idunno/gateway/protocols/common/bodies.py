@@ -15,7 +15,7 @@ from typing import Final
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.formats.detection import HEAD_BYTES, SUFFIXES, is_text
 from idunno.gateway.http.forms import PLAIN_BYTES_MAX, Field, fields, plain_fields
-from idunno.gateway.http.request import Request
+from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.inference.core.request import Body, PackedRows
 from idunno.gateway.inference.parameters import attach, of_query
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
@@ -54,6 +54,8 @@ def _with_parameters(
     offered = of_query(request.target) if b"?" in request.target else {}
     if packed is not None:
         return attach(service, endpoint, packed, offered)
+    if request.body.startswith(b"{") and request.headers.get(b"content-type") == JSON:  # the usual case
+        return attach(service, endpoint, Body(request.body, ""), offered)
     form = _form(request)
     if any(field.is_file for field in form):  # then the other fields are not rows
         beside = {field.name: field.content.decode(errors="replace") for field in form if not field.is_file}
