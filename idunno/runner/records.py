@@ -5,8 +5,8 @@
 #         body, and report the errors.
 # Rule 2: the readers also decide which key is which column, once for each list of keys: they read
 #         an object with these keys whose values are its positions.
-# Rule 3: most clients send one object with the same keys each time. So a typed decoder for the
-#         latest keys is tried first, which checks and orders the values in C.
+# Rule 3: most clients send one object with the same keys each time. Once keys have repeated, a
+#         typed decoder is tried first, which checks and orders the values in C.
 from __future__ import annotations
 
 import re
@@ -68,6 +68,7 @@ class RecordReader:
         self._probe = lru_cache(PROBES_KEPT)(self._read_probe)
         self._decoder_of = lru_cache(PROBES_KEPT)(self._make_decoder)
         self._decoder: msgspec.json.Decoder[Any] | None = None
+        self._last_keys: tuple[str, ...] = ()
         specs = signature.inputs if not takes_raw(signature) and all(map(_holds_columns, signature.inputs)) else ()
         cells = [spec for spec in specs for _ in range(row_size(spec) or 0)]
         self._types = list(map(_cell_types, cells))
@@ -162,8 +163,9 @@ class RecordReader:
                 return None
         if (probe := self._probe(keys, objects is value)) is None:
             return None
-        if objects is not value and self._types:
+        if keys == self._last_keys and objects is not value and self._types:
             self._decoder = self._decoder_of(keys)
+        self._last_keys = keys
         rows = [list(map(list(one.values()).__getitem__, probe.rows[0])) for one in objects]
         return Records(rows, probe.note, probe.columns)
 
