@@ -1,17 +1,23 @@
 """All serving parts at once on three hosts, while nodes are killed, frozen and partitioned.
 
-    python -m bench faults soak MINUTES --chat MODEL.gguf [--upgrade-from OLD/bin/idunno]
+    python -m bench faults soak MINUTES [--upgrade-from OLD/bin/idunno] [--idunno NEW/bin/idunno]
+        [--chat MODEL.gguf] [--dir NEW_FOLDER]
 
 It checks every answer, and exits with 1 if one was wrong or lost, a request to a healthy node
 failed, a process outlived its node, or memory kept growing. With --upgrade-from, the cluster starts
 on that release, and is upgraded node by node under all loads that the release can serve.
 
+An app in a container and an app with a volume are deployed after the upgrade. The volume's app may
+fail while a fault hits its holder, but must keep every write that it has acknowledged. Without
+--chat, the chat model is a tiny one with random weights.
+
 A node's memory grows at first, up to these bounds: Raft's log cache, the worker's history of tasks,
 and the records of finished jobs and durable requests until they expire.
 
-It needs root, iproute2, nftables and redis-server; the extras `test` and `redis`; and scikit-learn,
-requests and psutil. The folder keeps events.jsonl (faults and violations), usage.jsonl (memory,
-threads and files), report.json and the nodes' directories.
+It needs root, iproute2, redis-server, the extra `test`, and what `scripts/test --containers`
+installs. At its start it downloads wheels and MiniLM, but no image. The folder keeps events.jsonl
+(faults and violations), usage.jsonl (memory, threads and files), report.json and the nodes'
+directories.
 """
 
 from __future__ import annotations
@@ -34,11 +40,12 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from bench.faults.soak import chats, datasets, loads, web_apps
+from bench.faults.soak import chats, containers, datasets, loads, volumes, web_apps
 from bench.faults.soak.clients import Clients, Excused
 from bench.faults.soak.hosts import CLIENT, OUTAGE_S, Host, enter_private_network, send, until
 from bench.faults.soak.inputs import Inputs
 from bench.faults.soak.journal import VIOLATIONS, Journal, Violation
+from tests.containers.engine import Engine, busybox_image
 
 FAULTS = ("kill", "freeze", "partition", "restart", "kill gateway", "freeze node alone", "kill models")
 CALM_S = 20
@@ -67,14 +74,11 @@ class Soak:
         self.clients.key = new_token("--http", "soak")["token"]
         for host in others:
             host.create("join", first.address, "--token", token)
-            self.start(host)
+            if host.name in loads.Placed.NODES:
+                host.configure("labels", "big")
+            host.start()
         until(lambda: all(map(self.clients.is_ready, self.hosts)), "all nodes")
         self.clients.command("login", first.address, "--token", new_token()["token"])
-
-    def start(self, host: Host) -> None:
-        if host.program == self.release and host.name in loads.Placed.NODES:
-            host.configure("labels", "big")
-        host.start()
 
     def checked(self, name: str, action: Callable[[], None]) -> None:
         try:
@@ -105,7 +109,7 @@ class Soak:
             self.journal.note("ORPHANS", node=host.name, pids=orphans)
         time.sleep(pause_s)
         host.program = self.release
-        self.start(host)
+        host.start()
 
     def inject(self, fault: str, host: Host) -> None:
         action = {
@@ -114,7 +118,7 @@ class Soak:
             "upgrade": lambda: self.restart(host, signal.SIGTERM),
             "freeze": lambda: host.freeze([host.node, *host.processes()]),
             "freeze node alone": lambda: host.freeze([host.node]),
-            "partition": host.partition,
+            "partition": lambda: host.partition([other for other in self.hosts if other is not host]),
             "kill gateway": lambda: send(host.processes("gateway"), signal.SIGKILL),
             "kill models": lambda: send(host.processes("model"), signal.SIGKILL),
         }[fault]
@@ -162,9 +166,11 @@ class Soak:
         self.begin(loads.Embeddings(world), loads.Batches(world), chats.Chat(world))
         self.begin(chats.Responses(world), chats.Messages(world), chats.TokenCounts(world))
         self.begin(loads.LimitedKey(world), datasets.Schedule(world))
+        self.begin(loads.Placed(world), web_apps.WebApp(world), datasets.DeltaRuns(world))
         self.upgrade()
         self.raise_version()
-        self.begin(loads.Placed(world), web_apps.WebApp(world), datasets.DeltaRuns(world))
+        volume = volumes.Volume(world)
+        self.begin(containers.Container(world), volume, volumes.VolumeChanges(world, volume))
         threading.Thread(target=self.sample, daemon=True).start()
         self.journal.note("all loads run")
         deadline = time.monotonic() + 60 * minutes
@@ -212,7 +218,7 @@ class Soak:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("minutes", type=float, help="of faults under all loads; at least 2")
-    parser.add_argument("--chat", type=Path, required=True, help="a small GGUF chat model")
+    parser.add_argument("--chat", type=Path, help="a small GGUF chat model")
     parser.add_argument("--upgrade-from", type=Path, help="the `idunno` command of the previous release")
     parser.add_argument(
         "--idunno", type=Path, default=Path(sys.executable).with_name("idunno"), help="the one under test"
@@ -221,7 +227,8 @@ def main() -> int:
     options = parser.parse_args()
     folder = (options.dir or Path(tempfile.mkdtemp(prefix="soak-"), "run")).resolve()
     folder.mkdir(parents=True)
-    inputs = Inputs(folder / "inputs", options.chat.resolve())
+    inputs = Inputs(folder / "inputs", options.chat)
+    busybox_image()
     enter_private_network()
     for name in [
         name for name in os.environ if name.lower().endswith("_proxy") or name in ("PYTHONPATH", "IDUNNO_CLUSTER")
@@ -235,6 +242,9 @@ def main() -> int:
             subprocess.Popen(["redis-server", *settings], stdout=subprocess.DEVNULL, cwd=folder)
         )
         stack.callback(broker.kill)
+        engine = Engine(Path(tempfile.mkdtemp(prefix="soak-engine-")))  # Podman refuses a long path
+        stack.callback(engine.remove)
+        os.environ.update(engine.variables)
         soak = Soak(folder, inputs, options.upgrade_from or options.idunno, options.idunno)
         stack.callback(soak.stop)
         soak.run(options.minutes)

@@ -19,6 +19,8 @@ CLONE_NEWNET = 0x40000000
 CLIENT = "10.77.0.100"
 NODE_PORT, HTTP_PORT = 7400, 8443
 OUTAGE_S = 15
+NOBODY = "02:00:00:00:00:01"
+"""An Ethernet address that no host has."""
 KINDS = {"idunno.gateway.process": "gateway", "idunno.runner": "model"}
 
 
@@ -121,17 +123,16 @@ class Host:
         finally:
             send(processes, signal.SIGCONT)
 
-    def partition(self) -> None:
+    def partition(self, others: list[Host]) -> None:
         """Silently drop all packets from and to the other nodes. Clients still reach this one."""
-        rules = f"""table ip cut {{
-            chain i {{ type filter hook input priority 0; ip saddr != {{ {CLIENT}, {self.ip}, 127.0.0.1 }} drop; }}
-            chain o {{ type filter hook postrouting priority 0; ip daddr != {{ {CLIENT}, {self.ip}, 127.0.0.1 }} drop; }}
-        }}"""
-        subprocess.run([*self._inside, "nft", "-f", "-"], input=rules, text=True, check=True)
+        links = [(self, other) for other in others] + [(other, self) for other in others]
+        for sender, receiver in links:
+            ip(f"neigh replace {receiver.ip} lladdr {NOBODY} dev eth0 nud permanent", prefix=sender._inside)
         try:
             time.sleep(OUTAGE_S)
         finally:
-            subprocess.run([*self._inside, "nft", "delete", "table", "ip", "cut"], check=True)
+            for sender, receiver in links:
+                ip(f"neigh del {receiver.ip} dev eth0", prefix=sender._inside)
 
     def usage(self) -> dict[str, dict[str, float]]:
         """Resident memory, threads and open files, by kind of process."""

@@ -21,6 +21,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder
 
 from idunno.runtimes.gguf.find import ENGINE
+from tests.support.gguf import write_gguf
 
 PYTHON_MODELS = {  # the body of predict(batch), where each row is one number
     "double": "import soaklib\n    return [[soaklib.twice(float(r[0]))] for r in batch]",
@@ -81,10 +82,11 @@ def vectors(texts: list[str]) -> np.ndarray:
 class Inputs:
     """Made while the network is still there: the hosts reach no package index and no hub."""
 
-    def __init__(self, folder: Path, gguf: Path) -> None:
-        self.folder, self.gguf = folder, gguf
+    def __init__(self, folder: Path, gguf: Path | None) -> None:
+        self.folder = folder
         self.churn, self.csv, self.wheels = folder / "churn.joblib", folder / "customers.csv", folder / "wheels"
         folder.mkdir()
+        self.gguf = gguf.resolve() if gguf else write_gguf(folder / "chat.gguf")
         columns = ColumnTransformer([("plan", OneHotEncoder(), ["plan"])], remainder="passthrough")
         forest = make_pipeline(columns, RandomForestClassifier(25, max_depth=8, random_state=0))
         joblib.dump(forest.fit(*customers(5_000, seed=1)), self.churn)
@@ -94,7 +96,7 @@ class Inputs:
         self.vectors = vectors(TEXTS)
         files = ["*.json", "vocab.txt", "model.safetensors"]
         self.minilm = snapshot_download("sentence-transformers/all-MiniLM-L6-v2", allow_patterns=files)
-        packages = [f"scikit-learn=={sklearn.__version__}", "pandas", "fastapi", "tokenizers<0.24", ENGINE]
+        packages = [f"scikit-learn=={sklearn.__version__}", "pandas", "fastapi", "flask", "tokenizers<0.24", ENGINE]
         subprocess.run(
             [sys.executable, "-m", "pip", "download", "--quiet", "--dest", self.wheels, *packages], check=True
         )
