@@ -26,7 +26,11 @@ SIGNS = {"add": "+", "change": "~", "remove": "-"}
 
 @group("app", section=Section.MODELS, brief="pipelines and splits", example="idunno app ls")
 def app() -> None:
-    """Manage applications: named pipelines, traffic splits and latency SLOs over models."""
+    """Manage applications: named pipelines, traffic splits and latency SLOs over models.
+
+    This is not for web apps. Serve a FastAPI, Flask or Django app with `idunno deploy`, and list it
+    with `idunno models`.
+    """
 
 
 @app.command("ls", example="idunno app ls")
@@ -239,7 +243,10 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
 def export(file: str | None, models: str | None) -> None:
     """Print all models, applications, streams, locations and schedules as TOML, or write them to
     FILE, for `idunno apply`. Comments at the end name what it cannot declare, such as owners and
-    drift references."""
+    drift references.
+
+    This is not a backup, and does not convert a model. For a backup, use `idunno snapshot`.
+    """
     import tomllib
 
     from idunno.client.declarations.omissions import BROKEN, OMITTED, RENUMBERED

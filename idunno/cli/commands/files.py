@@ -278,7 +278,11 @@ def get_versions(name: str, count: int, local: str) -> None:
 @command("versions", section=Section.FILES, brief="list a file's versions", example="idunno versions notes.txt")
 @click.argument("name", type=FILE)
 def versions(name: str) -> None:
-    """List the versions of NAME, newest first, and the nodes that hold each."""
+    """List the versions of the file NAME, newest first, and the nodes that hold each.
+
+    This is not for models. `idunno models NAME` lists a model's versions, and `idunno --version`
+    shows idunno's release.
+    """
     rows = work(lambda cluster: cluster.versions(name))
     result(rows, lambda: render.table_of(rows, "version", "size", "created", "replicas", "owner"))
 
@@ -290,7 +294,11 @@ def versions(name: str) -> None:
     "-l", "--long", "long", is_flag=True, help="Show the bytes of all versions: logical, and stored (one copy)."
 )
 def ls(prefix: str, system: bool, long: bool) -> None:
-    """List the files whose names begin with PREFIX."""
+    """List the files whose names begin with PREFIX.
+
+    This does not list models, jobs or nodes: use `idunno models`, `idunno jobs` or `idunno
+    members`.
+    """
     rows = work(lambda cluster: cluster.ls(prefix, system=system, long=long))
     columns = ["name", "version", "size", "created"] + (["versions", "logical", "stored"] if long else []) + ["owner"]
     result(rows, lambda: render.table_of(rows, *columns, spare=("created", "version", "owner") if long else ("owner",)))
@@ -299,7 +307,10 @@ def ls(prefix: str, system: bool, long: bool) -> None:
 @command("where", section=Section.FILES, brief="nodes that have a file", example="idunno where photos/1.jpg")
 @click.argument("name", type=FILE)
 def where(name: str) -> None:
-    """Show the nodes that hold each block of NAME, and how many copies are wanted and found."""
+    """Show the nodes that hold each block of NAME, and how many copies are wanted and found.
+
+    This does not show where a model runs: use `idunno models`.
+    """
     response = work(lambda cluster: cluster.where(name))
     document = {
         "name": response.name,
@@ -320,7 +331,10 @@ def where(name: str) -> None:
 @command("store", section=Section.FILES, brief="files that a node has", example="idunno store n2")
 @click.argument("node", type=NODE, required=False)
 def store(node: str | None) -> None:
-    """List the files that have a block on NODE (default: the connected node)."""
+    """List the files that have a block on NODE (default: the connected node).
+
+    This does not store a file: use `idunno put`.
+    """
     response = work(lambda cluster: cluster.store(node or ""))
     result(response.files, lambda: render.table_of(response.files, "name", "version", "size"))
 
@@ -329,9 +343,11 @@ def store(node: str | None) -> None:
 @click.argument("name", type=FILE)
 @click.option("--yes", is_flag=True, help=f"Do not ask before deleting more than {ASK_FILES:,} files.")
 def delete(name: str, yes: bool) -> None:
-    """Delete all versions of NAME. NAME/ deletes every file below it.
+    """Delete all versions of the file NAME. NAME/ deletes every file below it.
 
     For a day, `idunno trash restore NAME` brings them back, unless the disks need the space.
+
+    This does not delete a model or a job: use `idunno undeploy` or `idunno forget`.
     """
     if name.endswith("/"):
         _delete_folder(name, asks=not yes and can_ask())

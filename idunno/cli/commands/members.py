@@ -239,7 +239,11 @@ async def _confirm_volumes(cluster: Cluster, name: str) -> None:
 @click.option("--give-up-files", is_flag=True, help="Remove it even if some files lose their last copy.")
 def remove(name: str, *, give_up_files: bool) -> None:
     """Remove NODE, which is down and will not come back, from the cluster. Its certificate no
-    longer works."""
+    longer works.
+
+    This is not for a running node, a model or a file: use `idunno leave`, `idunno undeploy` or
+    `idunno delete`.
+    """
 
     async def body(cluster: Cluster) -> GoneNode:
         if not give_up_files:
@@ -262,7 +266,12 @@ def remove(name: str, *, give_up_files: bool) -> None:
 )
 def pause(name: str, until: datetime | timedelta | None) -> None:
     """Stop assigning tasks to NODE. Its running tasks finish. It keeps its models loaded, and still
-    serves files and HTTP requests."""
+    serves files and HTTP requests.
+
+    This does not pause a model, a web app or a job. `idunno undeploy` deletes a model or web app,
+    and `idunno cancel` ends a job. Schedules and streams have `idunno schedule pause` and `idunno
+    stream pause`.
+    """
 
     async def body(cluster: Cluster) -> NodePause:
         members, models = await cluster.members(), await cluster.models()
@@ -290,7 +299,11 @@ def _local_time(iso: str) -> str:
 @command("resume", section=Section.CLUSTER, brief="resume a paused node", example="idunno resume n3")
 @click.argument("name", type=NODE, metavar="NODE")
 def resume(name: str) -> None:
-    """Assign tasks to NODE again after `idunno pause`."""
+    """Assign tasks to NODE again after `idunno pause`.
+
+    This does not start a stopped node: use `idunno up` or `idunno node run`. Schedules and streams
+    have `idunno schedule resume` and `idunno stream resume`.
+    """
     response = work(lambda cluster: cluster.resume(name))
     result(response, f"{response.name} gets work")
 
@@ -299,7 +312,11 @@ def resume(name: str) -> None:
 @click.option("--check", is_flag=True, help="Only check whether all nodes support the next state machine version.")
 def upgrade(*, check: bool) -> None:
     """Raise the state machine version to the newest that all nodes support. Run this after every
-    node runs the new release."""
+    node runs the new release.
+
+    This does not install a release: see `idunno docs upgrade`. For a new version of a model, use
+    `idunno deploy`.
+    """
     response = work(lambda cluster: cluster.upgrade(check=check))
 
     def show() -> None:

@@ -37,7 +37,11 @@ def rollback(name: str, to: int | None) -> None:
 @command("restart", section=Section.MODELS, brief="restart a model", example="idunno restart digits")
 @click.argument("name", type=MODEL)
 def restart(name: str) -> None:
-    """Replace the processes of the model NAME one by one, and retry its failed workers now."""
+    """Replace the processes of the model NAME one by one, and retry its failed workers now.
+
+    This does not restart a node, and does not read changed code. For new code, run `idunno deploy`
+    again.
+    """
     nodes = work(lambda cluster: cluster.restart(name))
     result({"model": name, "nodes": nodes}, f"{name} restarted on {', '.join(nodes)}")
 
@@ -173,7 +177,10 @@ def rates() -> None:
 @command("times", section=Section.MODELS, brief="seconds per row", example="idunno times digits")
 @click.argument("model", type=MODEL)
 def times(model: str) -> None:
-    """Show the seconds that MODEL takes per row: mean, standard deviation and percentiles."""
+    """Show the seconds that MODEL takes per row: mean, standard deviation and percentiles.
+
+    This is not the latency of requests: use `idunno top`.
+    """
     response = work(lambda cluster: cluster.times(model))
     names = ("mean", "std", "median", "p90", "p95", "p99")
     row = [response.model, response.count, *(f"{getattr(response, name):.6f}" for name in names)]
@@ -184,7 +191,10 @@ def times(model: str) -> None:
 @click.argument("model", type=MODEL)
 @click.argument("size", type=BATCH, metavar="B")
 def batch_size(model: str, size: int) -> None:
-    """Set the batch size of MODEL: each new task of its jobs gets B rows."""
+    """Set the batch size of MODEL: each new task of its jobs gets B rows.
+
+    This does not set how requests are batched: see `idunno docs batching`.
+    """
     info = work(lambda cluster: cluster.batch_size(model, size))
     result(_model_json(info), f"{info.model}: {render.counted(info.batch_size, 'row')} per task")
 
@@ -206,7 +216,11 @@ def assignments() -> None:
 @click.argument("what", type=ANY, metavar="MODEL|JOB|NODE")
 def explain(what: str) -> None:
     """Explain a MODEL, JOB or NODE: the scheduler's recent decisions about it, and what it is
-    waiting for."""
+    waiting for.
+
+    This does not explain a prediction. For feature contributions, see `idunno docs
+    request-options`.
+    """
     from idunno.cli.common.quorum import with_quorum
 
     async def body(cluster: Cluster) -> Explanation:

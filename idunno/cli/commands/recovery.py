@@ -62,6 +62,9 @@ def recover(
     than half of the voters are permanently lost.
 
     The newest log is used, and blocks stay in place. Other nodes rejoin with `idunno join --adopt`.
+
+    This does not read a backup: use `idunno restore`. If the lost nodes can come back, start them
+    instead.
     """
     from idunno.node.admin.recover import recover as make
 
@@ -250,6 +253,9 @@ def restore(
     BACKUP is s3://BUCKET/PREFIX or a folder, for the newest backup there, or one of its
     snapshots/NAME. If it is a file with only the metadata, nodes that join with
     `idunno join --adopt` supply the blocks.
+
+    This is not for one file, model or volume: use `idunno trash restore`, `idunno rollback` or
+    `idunno volume restore`.
     """
     from idunno.node.admin.init_and_join import default_name
     from idunno.node.admin.restore import restore as make
@@ -355,7 +361,10 @@ def _restored(response: dict[str, Any]) -> None:
 @click.argument("file", type=LOCAL)
 def dump(file: str) -> None:
     """Write the state of all reachable nodes to FILE, a zip for a bug report. It contains names,
-    but no file contents or keys."""
+    but no file contents or keys.
+
+    This is not a backup: use `idunno snapshot`.
+    """
     _check_output(file)
     response = work(lambda cluster: cluster.dump(file))
 

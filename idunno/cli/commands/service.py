@@ -38,7 +38,10 @@ def _place(system: bool | None, units: str | None) -> tuple[bool, Path, str]:
     example="idunno service install --dir /var/lib/idunno",
 )
 def service() -> None:
-    """Manage systemd units that start a node at boot and restart it after a crash."""
+    """Manage systemd units that start a node at boot and restart it after a crash.
+
+    This does not serve a model or web app: use `idunno deploy`.
+    """
 
 
 @service.command("install", example="idunno service install --dir /var/lib/idunno")

@@ -33,7 +33,10 @@ if TYPE_CHECKING:
 )
 def retain(prefix: str, versions: int | None, age: float | None, none: bool) -> None:
     """Set the retention rule for files whose names begin with PREFIX, or without options show it. A
-    version expires when it exceeds every limit given."""
+    version expires when it exceeds every limit given.
+
+    This is not for jobs and their results: use `idunno retention`.
+    """
     if none and (versions is not None or age is not None):
         raise usage("give either --none, or --versions and --age")
     show = not none and versions is None and age is None
@@ -132,7 +135,11 @@ def trash_empty(prefix: str | None) -> None:
 @command("repair", section=Section.FILES, brief="show missing copies", example="idunno repair")
 def repair() -> None:
     """Show which blocks lack copies, how much is still to be copied, about how long that takes, and
-    each node's disk."""
+    each node's disk.
+
+    This does not start a repair: the cluster restores missing copies by itself. To check the
+    machines, use `idunno doctor`.
+    """
     response = work(lambda cluster: cluster.repair())
 
     def show() -> None:

@@ -71,6 +71,8 @@ def config(model: str, **options: Unpack[_Changes]) -> None:
 
     They can be set before the first deploy. A change restarts the processes in turn, and the
     command waits for that. A flag of `deploy` overrides a setting for that version.
+
+    This does not configure a node: see `idunno docs node-toml`.
     """
     changes = cast(_Changes, {name: value for name, value in options.items() if value})
     if "volumes" in changes and can_ask():

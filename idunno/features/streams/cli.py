@@ -27,7 +27,11 @@ class StreamOptions(TypedDict):
 
 @group("stream", section=Section.JOBS, brief="models between topics", example="idunno stream ls")
 def stream() -> None:
-    """Manage streams: models that run between two topics of Kafka or Redis."""
+    """Manage streams: models that run between two topics of Kafka or Redis.
+
+    This is not for streamed responses, which `idunno predict` and `idunno chat` print as they
+    arrive.
+    """
 
 
 @stream.command("add", example="idunno stream add scores digits --from kafka://k1/images --to kafka://k1/labels")
