@@ -83,6 +83,7 @@ nav:
           - reference/environment.md
       - Your code:
           - reference/projects.md
+          - reference/packages.md
           - reference/web-apps.md
           - reference/containers.md
           - reference/fetch.md

@@ -19,7 +19,7 @@ _CUDA: Final = re.compile(r"nvidia-(cublas|cudnn|cuda-\w+)(-cu\d+)?|cuda-toolkit
 _REMEDY: Final = (
     "For PyTorch without them, pin or lock `torch==VERSION+cpu`, remove any nvidia-* pins, and run `pip config set "
     "global.extra-index-url https://download.pytorch.org/whl/cpu` on each worker, or put that wheel into wheels/: "
-    "see `idunno docs projects`"
+    "see `idunno docs packages`"
 )
 CUDA_NOTICE: Final = f"warning: these packages bring several GB of CUDA libraries, which a CPU does not use. {_REMEDY}"
 TORCH_NOTE: Final = f"torch brings several GB of CUDA libraries, unless the workers' pip finds a CPU build. {_REMEDY}"
