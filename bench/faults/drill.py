@@ -1,10 +1,9 @@
-"""Checks on real nodes that problems are reported, that sound load is not, and what that costs.
+"""Checks on real nodes that problems are reported, and that sound load is not.
 
-    python -m bench faults drill PART [--minutes 20] [--against DIR] [--rounds 10] [--port N]
+    python -m bench faults drill PART [--minutes 20] [--port N]
 
 problems  causes and removes each kind of problem, with a webhook
 quiet     20 % bad requests and a rolling restart, for --minutes
-cost      CPU time per request, against the checkout in DIR; each round takes 36 s
 """
 
 from __future__ import annotations
@@ -14,8 +13,6 @@ import json
 import os
 import random
 import signal
-import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -23,10 +20,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from statistics import fmean, median, quantiles
 
-from bench.support.online_load import DIGITS, PATH, ROOT, HttpCluster, Target, in_turn
-from idunno.wire.local_user import local_actor
+from bench.support.online_load import HttpCluster
 from tests.cluster.harness import CommandFailed, until
 from tests.cluster.membership import incidents
 from tests.integration.features.notify.servers import serving
@@ -34,16 +29,6 @@ from tests.integration.features.notify.servers import serving
 ROW = b'[{"x": 271828}]'
 BAD_BODIES = (b'[{"x": "none"}]', b'[{"y": 1}]', b"{", b"")
 PATIENCE_S = 180
-APP_HOST, APP_ROW = "shop.example.com", b'{"tenure": 5}'
-BARE_APP = """
-async def app(scope, receive, send):
-    if scope["type"] == "http":
-        await receive()
-        headers = [(b"content-type", b"application/json"), (b"content-length", b"14")]
-        await send({"type": "http.response.start", "status": 200, "headers": headers})
-        await send({"type": "http.response.body", "body": b'{"churn": 0.5}'})
-"""
-"""It does no work, which would hide idunno's."""
 
 
 class Drill:
@@ -180,85 +165,14 @@ def quiet(drill: Drill, minutes: float) -> None:
     assert not drill.messages, [message.body for message in drill.messages]
 
 
-class CheckoutNode(HttpCluster):
-    """One node with a model and a web app. Its commands are those of `checkout` too, since an older
-    release cannot open a newer one's data. It takes three ports."""
-
-    def __init__(self, checkout: Path, port: int) -> None:
-        super().__init__(1, port)
-        self._checkout = checkout
-
-    def run(self, *words: str) -> str:
-        variables = self.environment() | {"PYTHONPATH": str(self._checkout)}
-        command = [sys.executable, "-m", "idunno", *words]
-        done = subprocess.run(command, cwd=self._checkout, env=variables, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise CommandFailed(words, done)
-        return done.stdout
-
-    def up(self) -> None:
-        public = f"web:shop@{self.port + 2} public={local_actor(os.getuid()).name}"
-        ports = "--port", str(self.port), "--http", str(self.port + 1), "--serve", public
-        self.run("up", "--nodes", "1", "--dir", str(self.directory), *ports)
-        app = self.directory / "shop"
-        app.mkdir()
-        (app / "main.py").write_text(BARE_APP)
-        (app / "requirements.txt").touch()
-        (app / "model.toml").write_text("processes = 1\n")
-        self.run("deploy", "digits", str(DIGITS))
-        self.run("deploy", "shop", str(app), "--web", "main:app", "--route", "/predict")
-
-    def targets(self) -> dict[str, Target]:
-        base, node = f"http://{self.address('n1')}", self.pid("n1")
-        root = f"http://127.0.0.1:{self.port + 2}"  # the public port stands in where a release has no host names
-        if (self._checkout / "idunno/features/config").exists():
-            self.run("config", "shop", "--host", APP_HOST, "--public")
-            root = base
-        return {
-            "a model": Target(base + PATH, node),
-            "an app below /web/": Target(f"{base}/web/shop/predict", node, APP_ROW),
-            "an app at its host": Target(
-                f"{root}/predict", node, APP_ROW, {"Content-Type": "application/json", "Host": APP_HOST}
-            ),
-        }
-
-
-def cost(stack: ExitStack, port: int, other: Path, rounds: int) -> None:
-    """Three nodes of each checkout, since two equal processes differ by a few percent."""
-    checkouts = [ROOT, other.resolve()] * 3
-    nodes = [stack.enter_context(CheckoutNode(checkout, port + 3 * at)) for at, checkout in enumerate(checkouts)]
-    ours, theirs = (json.loads(node.run("members", "--json"))[0]["version"] for node in nodes[:2])
-    print(f"| Request | Connections | CPU µs, {ours} | CPU µs, {theirs} | Ratio | Quartiles of the rounds |")
-    print("| --- " * 6 + "|")
-    cases = [node.targets() for node in nodes]
-    for name in cases[0]:
-        targets = [of_node[name] for of_node in cases]
-        in_turn(targets, 64, 1)  # warms up
-        for connections in (1, 64):
-            print(f"| {name} | {connections} | {compare(targets, connections, rounds)} |", flush=True)
-
-
-def compare(targets: list[Target], connections: int, rounds: int) -> str:
-    """The cells of a row. Every second target is the other checkout's."""
-    by_round = list(zip(*in_turn(targets, connections, rounds), strict=True))
-    ours = [fmean(burst.cpu_us for burst in bursts[0::2]) for bursts in by_round]
-    theirs = [fmean(burst.cpu_us for burst in bursts[1::2]) for bursts in by_round]
-    low, ratio, high = quantiles([here / there for here, there in zip(ours, theirs, strict=True)])
-    return f"{median(ours):.1f} | {median(theirs):.1f} | {ratio:.3f} | {low:.3f} to {high:.3f}"
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("part", choices=("problems", "quiet", "cost"))
+    parser.add_argument("part", choices=("problems", "quiet"))
     parser.add_argument("--minutes", type=float, default=20)
-    parser.add_argument("--against", type=Path, default=ROOT)
-    parser.add_argument("--rounds", type=int, default=10, help="of `cost`: at least 2, and each takes 36 s")
     parser.add_argument("--port", type=int, default=27_600)
     options = parser.parse_args()
     with ExitStack() as stack:
-        if options.part == "cost":
-            cost(stack, options.port, options.against, options.rounds)
-        elif options.part == "quiet":
+        if options.part == "quiet":
             quiet(Drill(stack, options.port), options.minutes)
         else:
             problems(Drill(stack, options.port))
