@@ -11,8 +11,10 @@
 #         no cycles. Jobs count with the processes that fit. Idle models yield to all. No model goes
 #         below its minimum.
 # Rule 5: A model that is limited to some workers moves from a shared worker to an idle one.
-# Rule 6: A version grows only once the statistics reflect its last change, and loses nothing within
-#         a window or ten load times of it. In its first window, a scheduler only restores minimums.
+# Rule 6: A version gets another worker only once the statistics reflect its last change, and loses
+#         nothing within a window or ten load times of it. Processes need no such pause, since those
+#         that still load count as idle. In its first window, a scheduler only restores minimums and
+#         adds processes.
 # Rule 7: A version that is confined to some nodes comes first there, before any that has room on
 #         another node. Memory on a GPU is a second budget, under the same rules.
 # Rule 8: A minimum is kept in different zones where there is room. No move worsens the spread.
@@ -131,10 +133,11 @@ def place(state: State, now_ms: int) -> list[Change]:
     neediest_first = sorted(state.versions, key=lambda one: (len(one.kept) / one.weight, one.key))
     for version in sorted(neediest_first, key=lambda one: len(one.holders) if one.is_confined else math.inf):
         plan.restore_minimum(version)
-    if now_ms >= state.began_ms + WINDOW_MS:
-        rules = plan.add_processes, plan.add_worker, plan.make_room_for_jobs, plan.move, plan.add_zone, plan.shrink
-        for version in neediest_first:
-            for rule in rules:
+    for version in neediest_first:
+        if now_ms >= state.began_ms + RECENT_MS and version.key not in plan.changed:
+            plan.add_processes(version)
+        if now_ms >= state.began_ms + WINDOW_MS:
+            for rule in (plan.add_worker, plan.make_room_for_jobs, plan.move, plan.add_zone, plan.shrink):
                 if version.key not in plan.changed and not version.is_settling(now_ms):
                     rule(version)
     return [*plan.keeps.values(), *plan.changes]
@@ -314,7 +317,7 @@ class _Plan:
 
     def _slot_share(self, version: Version, node: NodeId) -> int:
         """The version's share of the slots, by weight among the versions with requests there."""
-        others = sum(one.weight for one in self._others_on(version, node) if node in one.use)
+        others = sum(one.weight for one in self._others_on(version, node) if one.use.get(node, _UNUSED).busy)
         return max(1, math.floor(self._workers[node].slots * version.weight / (version.weight + others)))
 
     def _stable_processes(self, version: Version) -> int:
@@ -326,9 +329,11 @@ class _Plan:
         )
 
     def _cores_needed(self, version: Version, node: NodeId) -> float:
-        """The cores that the version's requests may soon use on the node."""
+        """The cores that the version's requests use on the node, or will with its new processes.
+        Idle processes take none."""
+        busy = version.use.get(node, _UNUSED).busy
         is_new = version.key in self._grown or version.is_settling(self._now_ms)
-        return max(version.use.get(node, _UNUSED).peak, self._kept[version.key].get(node, 0) if is_new else 0)
+        return max(busy, self._kept[version.key].get(node, 0)) if is_new and busy >= LOW_LOAD else busy
 
     def _short_of_cores(self, version: Version, node: NodeId) -> Version | None:
         """Another version whose requests wait within its share, because the worker's cores are used

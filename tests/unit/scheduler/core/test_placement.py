@@ -50,13 +50,39 @@ def test_a_busy_model_takes_the_cores_of_its_machine_then_another_machine_and_gi
     assert model.kept == {}
 
 
-def test_a_new_scheduler_restores_minimums_at_once_and_changes_nothing_else_for_a_window() -> None:
+def test_a_new_scheduler_restores_minimums_at_once_and_takes_nothing_away_for_a_window() -> None:
     least, busy, idle = Asked("a", least=2), Asked("b", cores=3.0), Asked("c", kept={N1: 4})
     world = world_of(3, 4, 100_000, least, busy, idle)
     world.run(9_000)
-    assert (len(least.kept), busy.kept, idle.kept) == (2, {}, {N1: 4})
+    assert (len(least.kept), busy.kept, idle.kept) == (2, {N0: 4}, {N1: 4})
     world.run(10_000)
-    assert (busy.kept, idle.kept) == ({N0: 2}, {N1: 1})
+    assert idle.kept == {N1: 1}
+
+
+@pytest.mark.parametrize("rest", [0.0, 0.02])
+def test_the_idle_processes_of_another_model_do_not_delay_a_second_one(rest: float) -> None:
+    earlier, later = Asked("a", cores=2.0, load_ms=5_000), Asked("b")
+    world = world_of(1, 2, 100_000, earlier, later)
+    world.run(20_000)
+    earlier.cores, later.cores = rest, 2.0
+    world.run(23_000)
+    assert earlier.kept == later.kept == {N0: 2}
+
+
+def test_a_model_that_was_just_kept_gets_a_second_process_as_soon_as_requests_queue() -> None:
+    model = Asked("a", cores=0.1, load_ms=20_000)
+    world = world_of(1, 8, 100_000, model)
+    world.run(11_000)
+    assert model.kept == {N0: 1}
+    model.cores = 4.0
+    world.run(13_000)
+    assert model.kept == {N0: 2}
+
+
+def test_no_further_process_is_added_while_the_last_ones_load() -> None:
+    use = Use(busy=2.0, peak=2.0, wait_ms=100.0, is_steady=True, processes_max=8)
+    version = Version(key=("a", 1), holders={N0}, need=MB, use={N0: use}, kept={N0: 4}, changed_ms=59_000)
+    assert place(State(workers(1, 8, 100 * MB), [version], 0), 60_000) == []
 
 
 def test_one_client_that_asks_a_slow_model_without_a_pause_gets_no_second_process() -> None:
