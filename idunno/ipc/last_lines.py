@@ -57,7 +57,7 @@ class LastLines:
     def _add(self, contents: list[bytes]) -> None:
         lines = [one.decode(errors="replace") for one in contents]
         if not self.is_frozen:
-            self._lines.extend(one_line(line, characters_max=LINE_CHARS_MAX) for line in lines[-LINES_MAX:])
+            self._lines.extend(lines)
         if lines and self.on_lines is not None:
             self.on_lines(lines)
 
@@ -65,10 +65,15 @@ class LastLines:
         self._lines.clear()
 
     def newest(self) -> str:
-        return next(filter(None, reversed(self._lines)), "")
+        return next(filter(None, reversed(self._printable())), "")
 
     def last(self, after: str = "") -> str:
         """The newest characters, in one line. If some lines begin with `after`, those before are
         left out."""
-        first = next((at for at, line in enumerate(self._lines) if line.startswith(after)), 0)
-        return " | ".join(line.removeprefix(after) for line in list(self._lines)[first:] if line)[-SHOWN_CHARS_MAX:]
+        lines = self._printable()
+        first = next((at for at, line in enumerate(lines) if line.startswith(after)), 0)
+        return " | ".join(line.removeprefix(after) for line in lines[first:] if line)[-SHOWN_CHARS_MAX:]
+
+    def _printable(self) -> list[str]:
+        """Made on demand, since an app may print in every request."""
+        return [one_line(line, characters_max=LINE_CHARS_MAX) for line in self._lines]

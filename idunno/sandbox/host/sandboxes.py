@@ -45,6 +45,11 @@ FOLDER: Final = "sandboxes"
 PRINT_PAUSE_S: Final = 0.003
 """The pause after each read of a process's stderr, so that it cannot keep the node's loop busy.
 Its pipe holds some 250 lines meanwhile."""
+TRICKLE_PAUSE_S: Final = 0.015
+"""The pause after a short read of an app. Many print in every request, and a read costs the node
+more than its lines do."""
+TRICKLE_LINES: Final = 128
+TRICKLE_BYTES: Final = 32 * 1024
 EXCESS_PAUSE_S: Final = 0.05
 _THIS_RUN: Final = os.urandom(4).hex()
 _NUMBERS: Final = itertools.count(1)
@@ -213,8 +218,12 @@ class Sandbox:
             self.kill_for(excess)
         if pipe is not None and not pipe.is_closing():
             pipe.pause_reading()  # type: ignore[attr-defined]
-            pause_s = EXCESS_PAUSE_S if excess else PRINT_PAUSE_S
+            pause_s = EXCESS_PAUSE_S if excess else self._pause_after(data)
             loop.call_later(pause_s, lambda: pipe.is_closing() or pipe.resume_reading())  # type: ignore[attr-defined]
+
+    def _pause_after(self, data: bytes) -> float:
+        is_trickle = len(data) < TRICKLE_BYTES and data.count(b"\n") < TRICKLE_LINES
+        return TRICKLE_PAUSE_S if self.slows_prints and is_trickle else PRINT_PAUSE_S
 
 
 class Sandboxes:
