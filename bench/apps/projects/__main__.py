@@ -8,7 +8,7 @@ are in `--folders`, by default beside the list. Without a list, examples/churn-a
 
 The peer is uvicorn with uvloop and httptools, or gunicorn. It has the same package versions, a
 worker for each core, one thread for numerical libraries, and no access log. The app is alone on the
-node. Both get the same warm-up, and then bursts in alternating order. A ratio is the median of these
+node. Both get the same warm-up, and then bursts in alternating order. A ratio is the median of the
 pairs. The responses must agree afterwards, numbers to six digits. A project takes about 25 s.
 
 --keep    keeps the environments and the node there, so that packages are installed once.
