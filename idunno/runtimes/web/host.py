@@ -7,7 +7,7 @@ import inspect
 import sys
 import time
 import traceback
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +19,7 @@ from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
 from idunno.runtimes.web.common.running import RunningApp
+from idunno.runtimes.web.handler_threads import HandlerThreads
 from idunno.runtimes.web.prefixes import PREFIX
 
 ERROR_CHARACTERS_MAX: Final = 400
@@ -32,7 +33,7 @@ class Host(RunningApp):
 
     is_in_process = True
 
-    def __init__(self, app: Any, folder: Path, threads: int, handlers: Executor | None = None) -> None:
+    def __init__(self, app: Any, folder: Path, threads: int, handlers: HandlerThreads | None = None) -> None:
         self.app = self._asgi = app
         super().__init__(asyncio.get_running_loop(), folder, threads or WSGI_THREADS)
         if not is_asgi(app):

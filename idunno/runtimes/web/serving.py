@@ -6,15 +6,15 @@ import asyncio
 import sys
 import threading
 from collections.abc import Callable
-from concurrent.futures import Executor, Future
+from concurrent.futures import Future
 from contextvars import Context, copy_context
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from queue import SimpleQueue
 from typing import Any
 
 from idunno.base.errors import ModelFailed
+from idunno.runtimes.web.handler_threads import HandlerThreads
 from idunno.runtimes.web.host import Host, is_asgi
 
 
@@ -60,7 +60,7 @@ class Serving:
     def _wsgi(self, app: Any, threads: int) -> None:
         """The loop has another thread: a handler may call `asyncio.run`, or Django's ORM."""
         self._take()
-        handlers = _ThisThread()
+        handlers = HandlerThreads(0)  # only this thread
 
         async def host() -> None:
             try:
@@ -82,26 +82,3 @@ class Serving:
             sys.stderr.write(f"{error}\n")
             raise error
         self.has_app.set()
-
-
-class _ThisThread(Executor):
-    """A pool whose only thread is the one that calls `work`."""
-
-    def __init__(self) -> None:
-        self._tasks = SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None]()  # one for each open request
-
-    def submit(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Future[Any]:
-        future: Future[Any] = Future()
-        self._tasks.put((future, lambda: function(*arguments, **keywords)))
-        return future
-
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        self._tasks.put(None)
-
-    def work(self) -> None:
-        for future, call in iter(self._tasks.get, None):
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(call())
-                except BaseException as error:  # noqa: BLE001 - raised where the future is awaited
-                    future.set_exception(error)
