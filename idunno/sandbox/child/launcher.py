@@ -31,6 +31,8 @@ SANDBOXED: Final = (
     "worker/environments",
 )
 """The folders with code that only sandboxed processes import."""
+UNPACKER: Final = "idunno.worker.environments.unpack_process"
+"""It starts once for each wheel, and needs only the standard library."""
 
 
 class Plan(NamedTuple):
@@ -77,7 +79,7 @@ def launch() -> None:
     sys.path.append(os.path.dirname(package))
     from idunno.base.open_files import lower_limit
     from idunno.ipc.parent import die_with
-    from idunno.sandbox.child import packages, restrictions, stand_ins
+    from idunno.sandbox.child import packages, restrictions
     from idunno.sandbox.child.confine import confine, hand_over_connects
 
     die_with(plan.parent)
@@ -86,16 +88,9 @@ def launch() -> None:
 
         container.join(container.ContainerPlan(*plan.container))
         os.environ[HAS_CONTAINER] = "1"
-    for name in SANDBOXED:
-        _compile(os.path.join(package, name))
-    if plan.is_confined:
-        stand_ins.install()  # before any module binds the originals
-    if plan.gpu_path:
-        packages.use_gpu_packages(plan.gpu_path)
-    if plan.environment:
-        packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's
-    else:
-        packages.use_node_packages(plan.path)
+    if module != UNPACKER:
+        _prepare_imports(plan, package)
+    if not plan.environment:
         importlib.import_module(module)
     for limit, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_FSIZE, plan.file_bytes_max)):
         hard = resource.getrlimit(limit)[1]
@@ -124,6 +119,22 @@ def launch() -> None:
     gc.freeze()
     gc.enable()
     entry.main()
+
+
+def _prepare_imports(plan: Plan, package: str) -> None:
+    """Make the node's packages usable in the sandbox. `package`: the folder of idunno's code."""
+    from idunno.sandbox.child import packages, stand_ins
+
+    for name in SANDBOXED:
+        _compile(os.path.join(package, name))
+    if plan.is_confined:
+        stand_ins.install()  # before any module binds the originals
+    if plan.gpu_path:
+        packages.use_gpu_packages(plan.gpu_path)
+    if plan.environment:
+        packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's
+    else:
+        packages.use_node_packages(plan.path)
 
 
 def _compile(folder: str) -> None:

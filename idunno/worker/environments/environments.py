@@ -26,6 +26,7 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind, upstream
 from idunno.models.requirements.indexes import CUDA_NOTICE
 from idunno.models.requirements.stored import StoredRequirements
+from idunno.sandbox.child.launcher import UNPACKER
 from idunno.sandbox.host.limits import Limits, megabytes
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -291,7 +292,7 @@ async def extract_wheel(
     """Turn the file at `path` into an installed package. Raises IdunnoError."""
     async with finished(
         sandboxes,
-        "idunno.worker.environments.unpack_process",
+        UNPACKER,
         [str(path), wheel.sha256],
         failure=f"{wheel.file} cannot be installed",
         read=[str(path)],

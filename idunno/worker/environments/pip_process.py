@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from idunno.worker.environments import pip_hooks
+from idunno.worker.environments import pip_hooks, pip_shortcuts
 from idunno.worker.environments.preferences import Wanted
 
 NICE: Final = 10
@@ -56,6 +56,7 @@ def main() -> None:
     for name in ("index.collector", "resolution.resolvelib.factory"):
         logging.getLogger(f"pip._internal.{name}").addFilter(listen)
     _refuse_truncated_responses()
+    pip_shortcuts.install()
     pip_hooks.install(wanted)
     try:
         runpy.run_module("pip", run_name="__main__", alter_sys=True)

@@ -3,6 +3,8 @@
 #
 # Rule 1: only what Python imports is installed, and shared libraries. Scripts, headers and other
 #         data of a wheel are left out, because a model starts no programs.
+# Rule 2: each wheel has its own process, so that none can change a package that other users share.
+#         So this module imports little, and none of the node's packages.
 from __future__ import annotations
 
 import compileall
