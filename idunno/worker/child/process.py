@@ -140,7 +140,8 @@ class ChildRunner:
         self._stdin, self._stdout, self._stderr = pipes.stdin, pipes.stdout, MaskedOutput(pipes.stderr.read)
         self._died_in_request = False  # in an online request, that is
         self._state = "starting"
-        self._model = ""
+        self._model, self._version, self._folder = "", 0, ""
+        self._is_standby = False
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self._call_s, self._is_web = CALL_S, False
         self._hang_timer: asyncio.TimerHandle | None = None
@@ -187,7 +188,7 @@ class ChildRunner:
         await self._call(Prepare(runtime, threads), Ready, "import its libraries", LOAD_S)
 
     async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
-        self._model = role.model
+        self._model, self._version, self._is_standby = role.model, role.version, role.is_standby
         folder, runtime, signature = request.folder, request.runtime, request.signature
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         if self.alive:
@@ -195,7 +196,9 @@ class ChildRunner:
             folder = await self._files.share_model(
                 folder, runs_code=runs_code, is_writable=role.is_writable, fetched=role.fetched
             )
-        self._begin_log(role.version, folder)
+        self._folder = folder
+        if not role.is_standby:
+            self._begin_log()
         self._sandbox.slows_prints = runtime == WEB
         self._sandbox.memory_limit = role.settings.memory_bytes
         if request.secret_values:
@@ -221,12 +224,21 @@ class ChildRunner:
             return loaded
         if role.is_writable or self._sandbox.container is not None:
             await own.count_changes_from_now()
+        if not role.is_standby:
+            self._open_channel(loaded.signature)
+        return loaded
+
+    def activate(self, signature: Signature | None) -> None:
+        self._is_standby = False
+        self._begin_log()
+        self._open_channel(signature)
+
+    def _open_channel(self, signature: Signature | None) -> None:
         if self._channel is not None:
-            self._channel.model, self._channel.version = role.model, role.version
+            self._channel.model, self._channel.version = self._model, self._version
             self._channel.pid, self._channel.loaded_s = self.pid, asyncio.get_running_loop().time()
             self._hang_timer = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)
-        self._publish(loaded.signature)
-        return loaded
+        self._publish(signature)
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         loaded = await self._call(Settle(signature), Loaded, "accept its signature", timeout_s)
@@ -322,7 +334,7 @@ class ChildRunner:
                     await self._channels.withdraw(self._channel)
             except TimeoutError:
                 self.note(f"idunno ends this process with open requests, after {VOLUME_DRAIN_S:g} s: it has a volume")
-        if self._state == "idle":
+        if self._state == "idle" and not self._is_standby:  # which has nothing to finish
             self._stdin.close()
             if not await is_set_within(self._exited, EXIT_S + SHUTDOWN_S * self._is_web):
                 log.info("model process killed: it did not exit in time", extra={"model": self._model, "pid": self.pid})
@@ -345,10 +357,10 @@ class ChildRunner:
             return piece
         return replace(piece, referenced=replace(files, path=await self._files.share_input(files.path, kept)))
 
-    def _begin_log(self, version: int, folder: str) -> None:
+    def _begin_log(self) -> None:
         """Paths are shortened to those that the model's owner knows."""
-        write = self._channels.log_of(self._model, version, self.pid)
-        own, packages = f"{folder}/", f"{self._sandbox.path[-1]}/"
+        write = self._channels.log_of(self._model, self._version, self.pid)
+        own, packages = f"{self._folder}/", f"{self._sandbox.path[-1]}/"
         self._lines.on_lines = lambda lines: write([one.replace(own, "").replace(packages, "") for one in lines])
 
     def _kill_with_stack(self) -> None:

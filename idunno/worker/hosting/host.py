@@ -93,7 +93,7 @@ class ModelHost:
         self._prepare_replay, self._is_replaying = prepare_replay, False
         self.example = ExampleCheck()
         self._files = ModelFiles(cache)
-        self.processes = ModelProcesses(assignment, runners, cores, self._on_process_exit, settings.volumes)
+        self.processes = ModelProcesses(assignment, runners, cores, self._on_exit, settings.volumes, loads.standby)
         self._queue = ProcessQueue(self.key, self.processes, loads, lambda: self.state == "ready", self.load_extra)
         self._tasks = HostTasks(self.key, self._on_task_failed)
         self._replacer = Replacer(self, loads, self._queue, self._tasks)
@@ -414,6 +414,7 @@ class ModelHost:
                     await self._store_signature(runner)  # which is from before the rows
             if replay is not None and replay.has_rows:
                 await self._run_replay(replay)
+            self._queue.prepare_standby(self._local_path(self._files.folder))
             await self._store_signature(await self._load_first())
             if replay is not None and not replay.has_rows:
                 self.replay = replay.conclude(self.signature)
@@ -545,6 +546,7 @@ class ModelHost:
         idle, self.processes.idle = self.processes.idle, []
         for runner in idle:
             await self._reap(runner, crashed=False)
+        await self._loader.standby.end(self.key)
         self._loader.release(self.key, self)
         self._files.release()
         self.restarts.volumes.leave(self.key)
@@ -572,7 +574,7 @@ class ModelHost:
         if self.state != "ready":
             raise NotReady(f"model {self.assignment.model} is {self.state} here")
 
-    def _on_process_exit(self, runner: Runner, had_requests: bool) -> None:
+    def _on_exit(self, runner: Runner, had_requests: bool) -> None:
         """A process may die of an online request, which no task would notice."""
         if had_requests:
             self._crashes = 0

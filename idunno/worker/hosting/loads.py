@@ -18,6 +18,7 @@ from idunno.models.hosted.devices import Gpu
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
+from idunno.worker.standby import Standby
 from idunno.worker.storage.quick_loads import QuickLoads
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ class ModelLoader:
         """`available`: the free memory of the machine in bytes."""
         self.memory, self.available, self.idle, self._quick = memory, available, idle, quick
         self.idle_changed = asyncio.Event()  # set when `idle` may give other answers
+        self.standby = Standby()
         self._contents: dict[Key, Content] = {}
         self.restarts = Counter[str]()  # by model, as in ModelUsage
         self.failures: dict[Key, SetupFailure] = {}  # each stays until its version has loaded
@@ -187,6 +189,7 @@ class ModelLoader:
         """
         try:
             async with asyncio.timeout(ROOM_S), self._load_lock:
+                await self.standby.end()
                 await self._take_steps(lambda: self.memory.make_room(key, self.now_ms(), self.available()))
         except TimeoutError:
             raise NotReady(
@@ -215,6 +218,8 @@ class ModelLoader:
         """Record the private memory of one of the model's processes, in bytes. If it exceeds the
         estimate, other models are unloaded."""
         self.memory.record_memory(key, size)
+        if (waiting := self.standby.key) is not None and not self.memory.fits(waiting, self.available()):
+            self.standby.drop()
         if (self._shrink_task is None or self._shrink_task.done()) and self.memory.is_over_limit:
             self._shrink_task = begin(self._shrink(key), f"room for model {key[0]}")
 
@@ -243,9 +248,22 @@ class ModelLoader:
             self.memory.cancel_draining()
             self.notify()
 
+    def is_busy(self) -> bool:
+        """Whether a model has tasks or requests."""
+        self.collect_request_times()
+        since_ms = self.now_ms() - QUIET_MS
+        models = self.memory.resident.values()
+        return any(one.tasks or (one.asked_ms is not None and one.asked_ms > since_ms) for one in models)
+
+    def has_room_for(self, key: Key) -> bool:
+        """Whether one more process of the model fits, and no other model waits for memory."""
+        return not self._load_lock.locked() and self.memory.fits(key, self.available())
+
     def try_reserve(self, key: Key) -> bool:
         """Reserve memory for one more process of the model, if there is some."""
-        if self._load_lock.locked() or not self.memory.fits(key, self.available()):
+        if self.standby.key != key:
+            self.standby.drop()
+        if not self.has_room_for(key):
             return False
         self.memory.reserve(key)
         return True
@@ -272,5 +290,5 @@ class ModelLoader:
                 self._recall(key)
             if not self.idle.may_preload(key, self.now_ms()):
                 self.idle_changed.set()  # it needs a spare
-            elif not self._load_lock.locked() and self.memory.fits(key, self.available()):
+            elif self.has_room_for(key):
                 await load()

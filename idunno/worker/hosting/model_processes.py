@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Final
@@ -18,8 +18,9 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.control import Load, Loaded
 from idunno.models.hosted.devices import DeviceUse, Gpu
 from idunno.models.hosted.web import WEB
+from idunno.models.kinds import kind
 from idunno.models.kinds.interface import Kind
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, takes_frame
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.cores import Cores
@@ -30,6 +31,7 @@ from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner
 from idunno.worker.hosting.volume_access import VolumeAccess
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.hosting.working_folder import COPIED_BYTES_MAX
+from idunno.worker.standby import Standby
 from idunno.worker.storage.signatures import StoredSignature
 
 MEASURE_MS: Final = 1_000
@@ -46,7 +48,9 @@ class ModelProcesses:
         cores: Cores,
         on_exit: Callable[[Runner, bool], None],
         volumes: VolumeAccess | None = None,
+        standby: Standby | None = None,
     ) -> None:
+        self._standby = standby or Standby()
         self._volumes = volumes or VolumeAccess()
         self._assignment, self._runners, self._cores, self._on_exit = assignment, runners, cores, on_exit
         self._key = assignment.model, assignment.version
@@ -114,6 +118,35 @@ class ModelProcesses:
         self.count -= 1
         self.signatures.pop(runner, None)
 
+    @property
+    def may_have_standby(self) -> bool:
+        """Whether another process would be slow to start, and its load can have no effect."""
+        spec = self._spec
+        is_closed = spec.fits_spare and not spec.settings.has_effects and not self._code.unconfined
+        may_grow = self._cores.slots > 1 and not self.is_single and self._assignment.runtime != WEB
+        return self._runners.is_on and bool(spec.environment) and is_closed and may_grow
+
+    def begin_standby(self, folder: str, first_load: Callable[[], Awaitable[None]]) -> None:
+        """It runs the model's code only after `first_load`, and only if the model takes tables:
+        others mostly fill the cores with threads."""
+        spec, runtime = self._spec, self._assignment.runtime
+        threads = self._cores.threads_of_next(1.0, is_first=False)
+
+        async def load(runner: Runner) -> Loaded | None:
+            if spec.settings == NO_SETTINGS:  # libraries may read the variables at their import
+                await runner.prepare(runtime, threads)
+            await first_load()
+            signature = next(iter(self.signatures.values()), None)
+            if signature is None or self._limit == 1 or not (kind(runtime).libraries or takes_frame(signature)):
+                return None
+            request = _with_settings(Load(folder, runtime, threads, signature), spec.settings)
+            role = ProcessRole(*self._key, is_writable=self._is_writable, settings=spec.settings, is_standby=True)
+            loaded = await runner.load(request, role, timeout_s=LOAD_S)
+            await runner.self_test(timeout_s=LOAD_S)  # a first call imports and compiles
+            return loaded
+
+        self._standby.begin(self._key, (spec, threads), partial(self._runners.take, spec), load)
+
     async def load(
         self,
         folder: str,
@@ -127,11 +160,15 @@ class ModelProcesses:
     ) -> Runner:
         """One more process with the model. It is not added to `idle`. It gets the threads of the
         one that it `replaces`."""
+        spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings)
+        if replaces is not None:  # it is as old as that one
+            self._standby.drop(self._key)
+        if self.count and not is_private and (standby := await self._activate_standby(spec, stored)) is not None:
+            return standby
         self.count += 1
         runner: Runner | None = None
         is_heir = replaces is not None and replaces is self._main
         assignment, claims = self._assignment, ExitStack()
-        spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings)
 
         async def load_into(runner: Runner, *, check_batching: bool, is_writable: bool = self._is_writable) -> Loaded:
             threads = self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main)
@@ -189,6 +226,24 @@ class ModelProcesses:
         if signature is not None and self.signatures.get(runner) != signature:
             await runner.settle(signature, timeout_s=LOAD_S)
             self.signatures[runner] = signature
+
+    async def _activate_standby(self, spec: ProcessSpec, stored: StoredSignature) -> Runner | None:
+        """The standby as one more process, if it has the settings and threads that one needs."""
+        threads = self._cores.threads_of_next(self._cores_used, is_first=False)
+        self.count += 1  # it may still be loading
+        try:
+            taken = await self._standby.take(self._key, (spec, threads))
+        finally:
+            self.count -= 1
+        if taken is None:
+            return None
+        runner, loaded = taken
+        self.count += 1
+        if loaded.signature is not None:
+            self.signatures[runner] = stored.with_digest(loaded.signature)
+        runner.on_exit = partial(self._on_exit, runner)
+        runner.activate(loaded.signature)
+        return runner
 
     async def _take(self, spec: ProcessSpec) -> Runner:
         is_first = self.count == 1 and spec.gpu is None

@@ -104,6 +104,16 @@ class ProcessQueue:
             self._loading -= 1
             self._loader.end(self._key)
 
+    def prepare_standby(self, folder: str) -> None:
+        """Start a standby beside the load of the first process, if a core and memory are free."""
+
+        async def first_load() -> None:
+            while not self._is_ready():  # a failure or a lack of memory ends the standby
+                await self._loader.wait_for_change()
+
+        if self._processes.may_have_standby and self._loader.has_room_for(self._key) and not self._loader.is_busy():
+            self._processes.begin_standby(folder, first_load)
+
     async def close(self) -> None:
         await self._tasks.end()
 

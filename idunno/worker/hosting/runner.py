@@ -63,6 +63,7 @@ class ProcessRole:
     is_writable: bool = False  # it runs in a copy of the model's folder
     settings: ProcessSettings = NO_SETTINGS
     fetched: Fetched | None = None
+    is_standby: bool = False  # it has no requests and no log until `activate`
 
 
 class Runner(Protocol):
@@ -100,6 +101,10 @@ class Runner(Protocol):
 
     async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
         """Load the model on the process's own device. model.toml may override the timeout."""
+        ...
+
+    def activate(self, signature: Signature | None) -> None:
+        """Let a process that was loaded as a standby serve, as any other."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:

@@ -1,0 +1,107 @@
+"""A worker's standby: a further process of a new model, loaded before it is needed (decision 98).
+
+Rule 1: no memory is reserved for it. So the loader drops it when that memory may be needed.
+Rule 2: its failure fails nothing. The process is started again when needed, and reports then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from idunno.base.errors import IdunnoError
+from idunno.base.tasks import Tasks, end
+from idunno.ipc.control import Loaded
+from idunno.worker.core.model_memory import Key
+from idunno.worker.hosting.runner import Runner
+
+log = logging.getLogger("idunno.worker")
+
+KEEP_S: Final = 300.0
+"""Long enough for a user to try the model, and then start a job."""
+
+
+@dataclass(slots=True)
+class _Process:
+    key: Key
+    terms: object
+    loading: asyncio.Task[None] | None = None
+    runner: Runner | None = None
+    loaded: Loaded | None = None
+
+
+class Standby:
+    """Holds at most one process."""
+
+    def __init__(self) -> None:
+        self._process: _Process | None = None
+        self._expiry: asyncio.TimerHandle | None = None
+        self._loads, self._exits = Tasks(), Tasks()
+
+    @property
+    def key(self) -> Key | None:
+        return None if self._process is None else self._process.key
+
+    def begin(
+        self,
+        key: Key,
+        terms: object,
+        start: Callable[[], Awaitable[Runner]],
+        load: Callable[[Runner], Awaitable[Loaded | None]],
+    ) -> None:
+        """Prepare a process in the background. `terms`: what it is loaded with, and cannot change.
+        `load` returns None if the model turns out to have no use for it."""
+
+        async def prepare() -> None:
+            try:
+                process.runner = await start()
+                process.loaded = await load(process.runner)
+            except IdunnoError as error:
+                log.info("no standby model process", extra={"model": key[0], "code": error.code})
+            if process.loaded is None and self._process is process:
+                self.drop()
+
+        self.drop()
+        self._process = process = _Process(key, terms)
+        process.loading = self._loads.begin(prepare(), f"standby of model {key[0]}")
+        self._expiry = asyncio.get_running_loop().call_later(KEEP_S, self.drop)
+
+    async def take(self, key: Key, terms: object) -> tuple[Runner, Loaded] | None:
+        """The model's process once it has loaded, for the caller to close. One that was loaded on
+        other terms ends."""
+        if self.key != key or (process := self._pop()) is None:
+            return None
+        try:
+            if process.terms == terms and process.loading is not None:
+                await asyncio.wait([process.loading])
+                if process.runner is not None and process.runner.alive and process.loaded is not None:
+                    runner, process.runner = process.runner, None
+                    return runner, process.loaded
+            return None
+        finally:
+            self._exits.begin(_end(process), "end standby")
+
+    def drop(self, key: Key | None = None) -> None:
+        """End the process in the background. `key`: only if it is this model's."""
+        if key in (None, self.key) and (process := self._pop()) is not None:
+            self._exits.begin(_end(process), "end standby")
+
+    async def end(self, key: Key | None = None) -> None:
+        """As `drop`, but returns when its memory and files are free."""
+        self.drop(key)
+        await self._exits.ended()
+
+    def _pop(self) -> _Process | None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        process, self._process = self._process, None
+        return process
+
+
+async def _end(process: _Process) -> None:
+    await end(process.loading)
+    if process.runner is not None:
+        await process.runner.close()
