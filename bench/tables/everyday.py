@@ -3,7 +3,8 @@
     python -m bench tables everyday [--trained DIR] [--models NAME ...] [--cases CASE ...]
         [--rows N] [--rounds 3] [--seconds 1] [--no-accelerate] [--no-install] [--port N]
 
-job        `idunno infer` of 300,000 rows against with_script.py, both as whole commands
+job        `idunno infer` of 300,000 rows against with_script.py, both as whole commands;
+           without `memory`, also the first job after the deploy, against the script and later jobs
 online-1   requests of one row on 1 connection, against with_fastapi.py under uvicorn
 online-16  the same on 16 connections
 web        with_fastapi.py itself as a web app, on 16 connections
@@ -25,6 +26,7 @@ import shutil
 import statistics
 import subprocess
 import sys
+import time
 import urllib.request
 from collections import defaultdict
 from collections.abc import Iterator
@@ -64,6 +66,7 @@ class Contest:
         self.table = pl.read_parquet(options.trained / "rows.parquet")
         self.body = (options.trained / "row.json").read_bytes()
         self.source, self.output = cluster.directory / "input.parquet", cluster.directory / "ours.parquet"
+        self.deploy_s = 0.0
 
     def results(self) -> Iterator[Result]:
         cases, accelerate = set(self.options.cases), self.options.accelerate
@@ -72,7 +75,7 @@ class Contest:
                 if "memory" in cases:  # first, so that both sides have done the same work
                     memory = self.memory_mb(name, ours)
                 if "job" in cases:
-                    yield self.jobs(name)
+                    yield from self.jobs(name)
                 if online := sorted(cases & {"online-1", "online-16"}):
                     yield from self.requests(ours, online)
         if "web" in cases:
@@ -99,7 +102,9 @@ class Contest:
             shutil.copy(PEERS / file, folder)
         # --max-workers promises replicas, so that the app may use all cores, as the model does.
         flags = ("--web", "with_fastapi:app", "--env", "MODEL=saved", "--max-workers", "2") if web else ()
+        began_s = time.perf_counter()
         self.cluster.command("deploy", name, str(folder), *flags, timeout_s=600)
+        self.deploy_s = time.perf_counter() - began_s
         url = f"http://{self.cluster.address('n1')}{f'/web/{name}' if web else ''}/models/{name}"
         yield name, Server(url, self.cluster.pid("n1"), self.body)
         self.cluster.command("undeploy", name, "--yes")
@@ -109,14 +114,22 @@ class Contest:
         flags = "--keep", "id", "--output", self.output, "--cluster", self.cluster.directory
         return seconds(Path(sys.executable).with_name("idunno"), "infer", name, self.source, *flags)
 
-    def jobs(self, name: str) -> Result:
+    def jobs(self, name: str) -> Iterator[Result]:
         expected = self.output.with_stem("theirs")
         script = sys.executable, PEERS / "with_script.py", self.model, self.source, expected
         times = [(self.job_s(name), seconds(*script)) for _ in range(self.options.rounds)]
         check(self.output, expected)
         ours, theirs = map(statistics.median, zip(*times, strict=True))
         ratio = statistics.median(b / a for a, b in times)
-        return Result("job", f"{ours:.2f} s (first: {times[0][0]:.2f})", f"{theirs:.2f} s", ratio)
+        yield Result("job", f"{ours:.2f} s", f"{theirs:.2f} s", ratio)
+        if "memory" in self.options.cases:  # that has run the first job
+            return
+        first_s = times[0][0]
+        first = f"{first_s:.2f} s (deploy: {self.deploy_s:.2f})"
+        yield Result("first job", first, f"{theirs:.2f} s", theirs / first_s)
+        if len(times) > 1:
+            later_s = statistics.median(job_s for job_s, _ in times[1:])
+            yield Result("time of first job to later", first, f"{later_s:.2f} s", first_s / later_s)
 
     def requests(self, ours: Server, cases: list[str]) -> Iterator[Result]:
         os.environ["MODEL"], port = str(self.model), self.options.port + 2

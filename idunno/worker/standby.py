@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from idunno.base.errors import IdunnoError
-from idunno.base.tasks import Tasks, end
+from idunno.base.tasks import Tasks, begin
 from idunno.ipc.control import Loaded
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.runner import Runner
@@ -28,7 +28,7 @@ KEEP_S: Final = 300.0
 class _Process:
     key: Key
     terms: object
-    loading: asyncio.Task[None] | None = None
+    loading: asyncio.Task[None]
     runner: Runner | None = None
     loaded: Loaded | None = None
 
@@ -39,7 +39,7 @@ class Standby:
     def __init__(self) -> None:
         self._process: _Process | None = None
         self._expiry: asyncio.TimerHandle | None = None
-        self._loads, self._exits = Tasks(), Tasks()
+        self._exits = Tasks()
 
     @property
     def key(self) -> Key | None:
@@ -65,8 +65,7 @@ class Standby:
                 self.drop()
 
         self.drop()
-        self._process = process = _Process(key, terms)
-        process.loading = self._loads.begin(prepare(), f"standby of model {key[0]}")
+        self._process = process = _Process(key, terms, begin(prepare(), f"standby of model {key[0]}"))
         self._expiry = asyncio.get_running_loop().call_later(KEEP_S, self.drop)
 
     async def take(self, key: Key, terms: object) -> tuple[Runner, Loaded] | None:
@@ -75,19 +74,19 @@ class Standby:
         if self.key != key or (process := self._pop()) is None:
             return None
         try:
-            if process.terms == terms and process.loading is not None:
+            if process.terms == terms:
                 await asyncio.wait([process.loading])
                 if process.runner is not None and process.runner.alive and process.loaded is not None:
                     runner, process.runner = process.runner, None
                     return runner, process.loaded
             return None
         finally:
-            self._exits.begin(_end(process), "end standby")
+            self._discard(process)
 
     def drop(self, key: Key | None = None) -> None:
         """End the process in the background. `key`: only if it is this model's."""
         if key in (None, self.key) and (process := self._pop()) is not None:
-            self._exits.begin(_end(process), "end standby")
+            self._discard(process)
 
     async def end(self, key: Key | None = None) -> None:
         """As `drop`, but returns when its memory and files are free."""
@@ -100,8 +99,11 @@ class Standby:
         process, self._process = self._process, None
         return process
 
+    def _discard(self, process: _Process) -> None:
+        async def close() -> None:
+            await asyncio.wait([process.loading])
+            if process.runner is not None:
+                await process.runner.close()
 
-async def _end(process: _Process) -> None:
-    await end(process.loading)
-    if process.runner is not None:
-        await process.runner.close()
+        process.loading.cancel()
+        self._exits.begin(close(), "end standby")

@@ -32,6 +32,7 @@ from idunno.scheduler.core.common.messages import (
 )
 from idunno.wire.calls import Empty, Method
 from idunno.worker.agent import Agent, WorkerConfig
+from idunno.worker.core.process_spec import PLAIN_PROCESS, ProcessSpec
 from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner, RunnerFactory
 from tests.support.worker import MemoryFiles, assigned_models, rng, until
 
@@ -123,6 +124,7 @@ class FakeRunner:
     def __init__(self, world: Processes) -> None:
         self.world, self.alive = world, True
         self.last_request_s, self.cores_used, self.task_threads = 0.0, world.cores_used, 0
+        self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self.ending: asyncio.Future[TaskResult] | None = None
 
     @property
@@ -144,6 +146,12 @@ class FakeRunner:
         if self.world.load_errors:
             raise self.world.load_errors.pop(0)
         return Loaded("x -> y", request.signature or self.world.signature, self.world.load_ms.get(role.model, 0))
+
+    async def self_test(self, *, timeout_s: float) -> bool:
+        return True
+
+    def activate(self, signature: Signature | None) -> None:
+        self.world.activated += 1
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         self.world.settled.append(signature)
@@ -197,7 +205,7 @@ class Processes:
         self.load_ms: dict[str, int] = {}  # by model
         self.prepared: list[str] = []
         self.threads: list[int] = []  # of each load
-        self.cores_used = 0.0
+        self.cores_used, self.activated = 0.0, 0
         self.load_errors: list[IdunnoError] = []
         self.count_error: IdunnoError | None = None
         self.signature: Signature | None = None  # of the models that are loaded without one
@@ -213,7 +221,7 @@ class Processes:
         self.answers_more = False
         self.along: list[int] = []  # how many tasks were taken along by others
 
-    async def __call__(self) -> Runner:
+    async def __call__(self, spec: ProcessSpec = PLAIN_PROCESS) -> Runner:
         self.spawned += 1
         return FakeRunner(self)
 
