@@ -14,7 +14,8 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks, begin
-from idunno.ipc.control import Loaded
+from idunno.ipc.control import Count
+from idunno.models.signature import Signature
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.runner import Runner
 
@@ -22,15 +23,17 @@ log = logging.getLogger("idunno.worker")
 
 KEEP_S: Final = 300.0
 """Long enough for a user to try the model, and then start a job."""
+REHEARSAL_S: Final = 10.0
+"""A job that takes longer to plan has little to gain from a standby, which is then killed."""
 
 
 @dataclass(slots=True)
 class _Process:
     key: Key
     terms: object
-    loading: asyncio.Task[None]
+    work: list[asyncio.Task[None]]  # its load, and then its rehearsal
     runner: Runner | None = None
-    loaded: Loaded | None = None
+    signature: Signature | None = None  # the one that it uses, once it has loaded
 
 
 class Standby:
@@ -45,40 +48,64 @@ class Standby:
     def key(self) -> Key | None:
         return None if self._process is None else self._process.key
 
+    def memory_bytes(self, key: Key) -> int:
+        """0 unless it is this model's."""
+        process = self._process
+        return process.runner.memory_bytes if process and process.key == key and process.runner else 0
+
     def begin(
         self,
         key: Key,
         terms: object,
         start: Callable[[], Awaitable[Runner]],
-        load: Callable[[Runner], Awaitable[Loaded | None]],
+        load: Callable[[Runner], Awaitable[Signature | None]],
     ) -> None:
         """Prepare a process in the background. `terms`: what it is loaded with, and cannot change.
-        `load` returns None if the model turns out to have no use for it."""
+        `load` returns the signature, or None if the model has no use for the process."""
 
         async def prepare() -> None:
             try:
                 process.runner = await start()
-                process.loaded = await load(process.runner)
+                process.signature = await load(process.runner)
             except IdunnoError as error:
                 log.info("no standby model process", extra={"model": key[0], "code": error.code})
-            if process.loaded is None and self._process is process:
+            if process.signature is None and self._process is process:
                 self.drop()
 
         self.drop()
-        self._process = process = _Process(key, terms, begin(prepare(), f"standby of model {key[0]}"))
+        self._process = process = _Process(key, terms, [begin(prepare(), f"standby of model {key[0]}")])
         self._expiry = asyncio.get_running_loop().call_later(KEEP_S, self.drop)
 
-    async def take(self, key: Key, terms: object) -> tuple[Runner, Loaded] | None:
+    def rehearse(self, key: Key, request: Count) -> None:
+        """Let it plan a job too, while the first process does, if the model has yet to get real
+        rows. Their first call imports and compiles, which would otherwise delay its first task."""
+        process = self._process
+        if process is None or process.key != key or len(process.work) > 1:
+            return
+
+        async def plan() -> None:
+            await asyncio.wait(process.work[:1])
+            if process.runner is None or process.signature is None or process.signature.batching.is_decided:
+                return
+            try:
+                count = await process.runner.count(request, timeout_s=REHEARSAL_S)
+                process.signature = count.signature or process.signature
+            except IdunnoError as error:  # the first process reports it
+                log.info("standby model process not warmed up", extra={"model": key[0], "code": error.code})
+
+        process.work.append(begin(plan(), f"rehearsal of model {key[0]}"))
+
+    async def take(self, key: Key, terms: object) -> tuple[Runner, Signature] | None:
         """The model's process once it has loaded, for the caller to close. One that was loaded on
         other terms ends."""
         if self.key != key or (process := self._pop()) is None:
             return None
         try:
             if process.terms == terms:
-                await asyncio.wait([process.loading])
-                if process.runner is not None and process.runner.alive and process.loaded is not None:
+                await asyncio.wait(process.work)
+                if process.runner is not None and process.runner.alive and process.signature is not None:
                     runner, process.runner = process.runner, None
-                    return runner, process.loaded
+                    return runner, process.signature
             return None
         finally:
             self._discard(process)
@@ -101,9 +128,10 @@ class Standby:
 
     def _discard(self, process: _Process) -> None:
         async def close() -> None:
-            await asyncio.wait([process.loading])
+            await asyncio.wait(process.work)
             if process.runner is not None:
                 await process.runner.close()
 
-        process.loading.cancel()
+        for task in process.work:
+            task.cancel()
         self._exits.begin(close(), "end standby")

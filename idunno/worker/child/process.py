@@ -517,7 +517,7 @@ class ChildRunner:
         self.on_exit(had_requests)
 
     def _publish(self, signature: Signature | None) -> None:
-        if self._channel is not None:
+        if self._channel is not None and not self._is_standby:
             self._channels.opened(self._channel, signature)
 
     def _check_hung(self) -> None:

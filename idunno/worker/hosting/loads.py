@@ -119,7 +119,7 @@ class ModelLoader:
         """The usage of each model that has a process, or has lost one."""
         sizes = Counter[str]()
         for key in self.memory.resident:
-            sizes[key[0]] += self._hosts[key].processes.memory_bytes()
+            sizes[key[0]] += self._hosts[key].processes.memory_bytes() + self.standby.memory_bytes(key)
         return {model: ModelUsage(sizes[model], self.restarts[model]) for model in (*sizes, *self.restarts)}
 
     def unregister(self, key: Key, host: ModelHost) -> None:
@@ -252,8 +252,7 @@ class ModelLoader:
         """Whether a model has tasks or requests."""
         self.collect_request_times()
         since_ms = self.now_ms() - QUIET_MS
-        models = self.memory.resident.values()
-        return any(one.tasks or (one.asked_ms is not None and one.asked_ms > since_ms) for one in models)
+        return any(one.tasks or one.online_ms > since_ms for one in self.memory.resident.values())
 
     def has_room_for(self, key: Key) -> bool:
         """Whether one more process of the model fits, and no other model waits for memory."""

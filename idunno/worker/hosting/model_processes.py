@@ -50,7 +50,7 @@ class ModelProcesses:
         volumes: VolumeAccess | None = None,
         standby: Standby | None = None,
     ) -> None:
-        self._standby = standby or Standby()
+        self.standby = standby or Standby()
         self._volumes = volumes or VolumeAccess()
         self._assignment, self._runners, self._cores, self._on_exit = assignment, runners, cores, on_exit
         self._key = assignment.model, assignment.version
@@ -132,7 +132,7 @@ class ModelProcesses:
         spec, runtime = self._spec, self._assignment.runtime
         threads = self._cores.threads_of_next(1.0, is_first=False)
 
-        async def load(runner: Runner) -> Loaded | None:
+        async def load(runner: Runner) -> Signature | None:
             if spec.settings == NO_SETTINGS:  # libraries may read the variables at their import
                 await runner.prepare(runtime, threads)
             await first_load()
@@ -143,9 +143,9 @@ class ModelProcesses:
             role = ProcessRole(*self._key, is_writable=self._is_writable, settings=spec.settings, is_standby=True)
             loaded = await runner.load(request, role, timeout_s=LOAD_S)
             await runner.self_test(timeout_s=LOAD_S)  # a first call imports and compiles
-            return loaded
+            return loaded.signature
 
-        self._standby.begin(self._key, (spec, threads), partial(self._runners.take, spec), load)
+        self.standby.begin(self._key, (spec, threads), partial(self._runners.take, spec), load)
 
     async def load(
         self,
@@ -162,7 +162,7 @@ class ModelProcesses:
         one that it `replaces`."""
         spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings)
         if replaces is not None:  # it is as old as that one
-            self._standby.drop(self._key)
+            self.standby.drop(self._key)
         if self.count and not is_private and (standby := await self._activate_standby(spec, stored)) is not None:
             return standby
         self.count += 1
@@ -232,17 +232,16 @@ class ModelProcesses:
         threads = self._cores.threads_of_next(self._cores_used, is_first=False)
         self.count += 1  # it may still be loading
         try:
-            taken = await self._standby.take(self._key, (spec, threads))
+            taken = await self.standby.take(self._key, (spec, threads))
         finally:
             self.count -= 1
         if taken is None:
             return None
-        runner, loaded = taken
+        runner, signature = taken
         self.count += 1
-        if loaded.signature is not None:
-            self.signatures[runner] = stored.with_digest(loaded.signature)
+        self.signatures[runner] = stored.with_digest(signature)
         runner.on_exit = partial(self._on_exit, runner)
-        runner.activate(loaded.signature)
+        runner.activate(signature)
         return runner
 
     async def _take(self, spec: ProcessSpec) -> Runner:

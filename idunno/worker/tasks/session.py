@@ -59,6 +59,8 @@ class ModelSession:
         """Count the rows, and store what they show about the model's batching."""
         runner = await self._processes.living()
         request = Count(file.path, file.kind, rules, file.options, may_plan, file.split, is_part)
+        if self._state.is_plan:
+            self._host.processes.standby.rehearse(self._host.key, request)
         count = await runner.count(request, timeout_s=self._processes.limit_s)
         if count.signature is not None:
             await self._host.store_batching(count.signature, runner)

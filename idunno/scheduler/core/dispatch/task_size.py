@@ -27,6 +27,8 @@ ALONE_CALL_RATIO: Final = 25
 """While no other model waits, TASK_US grows by this many times that overhead, to at most twice."""
 STORED_QUERIES: Final = 1_024
 """The output of more rows takes about 10 ms to store, which is too much for a task of CHEAP_US."""
+STORED_BYTES: Final = 64 * 1024
+"""So does a larger output of a few rows, such as a network's scores for a thousand classes."""
 QUERIES_UNMEASURED: Final = 32
 """The size before the first measurement: less than half a second for models that take up to 15 ms a
 row, and a start for slower ones."""
@@ -48,7 +50,7 @@ TAIL_FACTOR: Final = 3
 """The last tasks of a job are this much shorter, so that all slots end at about the same time."""
 
 
-def best_queries(cost: Cost, *, is_alone: bool = False) -> int:
+def best_queries(cost: Cost, *, is_alone: bool = False, row_bytes: int = 0) -> int:
     """The number of rows in a task of a long job. `is_alone`: no other model has rows waiting."""
     if not cost.query_us:
         return QUERIES_UNMEASURED
@@ -57,6 +59,8 @@ def best_queries(cost: Cost, *, is_alone: bool = False) -> int:
     size = max(min(TASK_US / row_us, CHEAP_QUERIES), CHEAP_US / row_us, worth_a_call)
     if is_alone and size > STORED_QUERIES:
         size = max(size, min(TASK_US + ALONE_CALL_RATIO * cost.call_us, 2 * TASK_US) / row_us)
+    elif is_alone and size * row_bytes > STORED_BYTES:
+        size = max(size, 2 * TASK_US / row_us)
     return max(1, min(QUERIES_MAX, int(size)))
 
 
@@ -80,7 +84,7 @@ def task_queries(queries: int, cost: Cost, capacity: Capacity, row_bytes: int = 
     if not cost.query_us:
         return QUERIES_UNMEASURED
     work_us = queries * cost.query_us
-    tasks = math.ceil(queries / best_queries(cost, is_alone=capacity.is_alone))
+    tasks = math.ceil(queries / best_queries(cost, is_alone=capacity.is_alone, row_bytes=row_bytes))
     tasks = max(tasks, min(capacity.workers, work_us // max(SHARE_US, cost.call_us)))
     if capacity.shortest_us > CHEAP_US:
         fewest = math.ceil(max(queries / QUERIES_MAX, queries * row_bytes / LONG_BYTES_MAX))
