@@ -120,7 +120,9 @@ def _load(
     if in_place:
         # A model file's objects last. If it is compiled whole, they get only the declined calls.
         eager = isinstance(loaded, Predictor) and bool(loaded.execution) and loaded.fast is None
-        hooks.accelerator = import_object(ACCELERATOR)(setup.on_mismatch, on_parts, eager=eager)
+        hooks.accelerator = accelerator = import_object(ACCELERATOR)(setup.on_mismatch, on_parts, eager=eager)
+        if isinstance(loaded, Predictor) and loaded.form == "frame" and loaded.fast is None:
+            accelerator.read_boosters()
     if signature is None:
         signature = (
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()

@@ -100,7 +100,8 @@ class NodeConfig:
     """The timeout of one task, in seconds. A model process that exceeds it is killed."""
     warm_runner: bool = True
     """Whether to keep a spare process with the runtime already imported, so that a model starts in
-    tens of milliseconds. It uses 60 to 90 MB of memory."""
+    tens of milliseconds. It uses 60 to 90 MB of memory.
+    It also allows a [standby](../concepts/autoscaling.md#the-standby-process) after a deploy."""
     snapshot_entries: int = 50_000
     """The number of Raft log entries after which the node takes a snapshot and compacts the log."""
     voter_silent_s: int = 60

@@ -24,6 +24,7 @@ from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled.estimators import LINEAR
 from idunno.runtimes.compiled.parts import Declined, Unsupported
 from idunno.runtimes.in_place import catboost_rows, programs
+from idunno.runtimes.in_place.ahead import dense_row, loaded_boosters
 from idunno.runtimes.in_place.arguments import Matrix, Rows, Table, rows_of
 from idunno.runtimes.in_place.branches import Branches
 from idunno.runtimes.in_place.forms import Form, Library, Mismatch, Postponed
@@ -88,6 +89,18 @@ class Accelerator:
         self._lost_s: dict[str, float] = {}
         self._short_lives = Counter[str]()
         self._thread, self.usage = _Thread(), Usage(on_parts)
+
+    def read_boosters(self) -> None:
+        """Read the trees of the loaded boosters for dense rows, ahead of their first call."""
+        for model in loaded_boosters():
+            record = self._record(model)
+            try:
+                record.snapshot = record.snapshot or Snapshot(model)
+                with checking.check():
+                    programs.of_trees(model, "predict", dense_row(model), record.trees)
+            except Exception as error:  # noqa: BLE001 - rule 1; a call tries again
+                record.why_later = _reason(error)
+            give_back_free_memory()
 
     def on_change(self, changed: Any) -> None:
         """Drop the forms of this booster, and of all objects that hold it."""

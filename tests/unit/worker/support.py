@@ -161,6 +161,7 @@ class FakeRunner:
         return self.world.surveyed
 
     async def count(self, request: Count, *, timeout_s: float) -> RowCount:
+        self.world.counts += 1
         if self.world.count_error is not None:
             raise self.world.count_error
         content = await asyncio.to_thread(Path(request.path).read_bytes)
@@ -205,7 +206,7 @@ class Processes:
         self.load_ms: dict[str, int] = {}  # by model
         self.prepared: list[str] = []
         self.threads: list[int] = []  # of each load
-        self.cores_used, self.activated = 0.0, 0
+        self.cores_used, self.activated, self.counts = 0.0, 0, 0
         self.load_errors: list[IdunnoError] = []
         self.count_error: IdunnoError | None = None
         self.signature: Signature | None = None  # of the models that are loaded without one

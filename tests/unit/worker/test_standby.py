@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature, TensorSpec
+from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.worker import standby
 from idunno.worker.hosting.model_code import ModelCode
 from tests.support.worker import until
@@ -67,6 +68,7 @@ async def test_the_first_job_gets_its_second_process_without_a_load(tmp_path: Pa
     async with worker(tmp_path, processes) as w:
         await deploy(w, processes)
         assert (processes.activated, w.agent.loader.memory.models["m", 1].processes) == (0, 1)
+        assert w.agent.model_usage()["m"].memory_bytes == 2 * NEED
         await run_two_tasks_at_once(w, processes)
         assert (processes.activated, w.agent.loader.memory.models["m", 1].processes) == (1, 2)
         assert processes.threads == [2, 1]
@@ -136,3 +138,16 @@ async def test_a_dead_one_or_one_with_too_few_threads_is_replaced(
         processes.idle.alive = is_alive
         await run_two_tasks_at_once(w, processes)
         assert (processes.activated, processes.threads) == (0, [slots, 1, slots // 2])
+
+
+@pytest.mark.parametrize(("batched", "counts"), [(None, 3), (True, 2)])
+async def test_it_rehearses_one_job_if_the_model_has_had_no_rows(
+    tmp_path: Path, processes: Processes, batched: bool | None, counts: int
+) -> None:
+    processes.signature = replace(SIGNATURE, batched=batched)
+    async with worker(tmp_path, processes) as w:
+        await deploy(w, processes)
+        for number, job in enumerate("ab", 1):
+            w.scheduler.lend(w.lease(PLAN, job=job))
+            await until(lambda number=number: len(w.scheduler.planned) == number)
+        assert (processes.counts, processes.activated) == (counts, 0)

@@ -63,3 +63,8 @@ def test_rows_that_keep_getting_slower_do_not_bring_back_tasks_that_would_time_o
     finish(resizer, 1_000, 10)
     finish(resizer, 25, took_s, cuts=1)
     assert resizer.resize(25, 8_000, cluster(4, 1)).queries * took_s / 25 < 300
+
+
+@pytest.mark.parametrize(("is_alone", "row_bytes", "rows"), [(True, 4_000, 100), (True, 40, 50), (False, 4_000, 50)])
+def test_a_lone_job_with_large_outputs_gets_longer_tasks(is_alone, row_bytes, rows):
+    assert task_queries(2_000, Cost(5_000), cluster(1, 2)._replace(is_alone=is_alone), row_bytes) == rows
