@@ -5,16 +5,19 @@ Each test is in exactly one tier, so the three together are the whole suite.
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import Iterable
+from collections import defaultdict
 
 import pytest
 
 TIERS = ("fast", "smoke", "slow")
 FAST_FOLDERS = ("unit", "integration")
+SAMPLED_ONE_IN = 8
+OUTSIDE_SAMPLE = pytest.StashKey[bool]()
 REPORTED_CPU_S = 1.0
-"""Four times the limit of the mark `slow`: machines differ, and a test may be the first to import
-a library."""
+"""Far above the limit of the mark `slow`: machines differ, and a test may be the first to import a
+library."""
 
 
 def folder_of(item: pytest.Item) -> str:
@@ -23,24 +26,37 @@ def folder_of(item: pytest.Item) -> str:
 
 
 def tier_of(item: pytest.Item) -> str:
+    if OUTSIDE_SAMPLE in item.stash:
+        return "slow"
     if item.get_closest_marker("smoke"):
         return "smoke"
     return "fast" if folder_of(item) in FAST_FOLDERS and not item.get_closest_marker("slow") else "slow"
 
 
-def smoke_sample(cases: Iterable, every: int) -> list:
-    """The parameters of a slow test, of which one in `every` is also in the default run."""
-    return [
-        pytest.param(*(case if isinstance(case, tuple) else [case]), marks=() if at % every else pytest.mark.smoke)
-        for at, case in enumerate(cases)
-    ]
+def sample_of(cases: int) -> set[int]:
+    """The positions of the cases that the default run has. They spread from the first to the last,
+    because a fixed step would often meet only one value of an inner parameter."""
+    size = math.ceil(cases / SAMPLED_ONE_IN)
+    return {at * (cases - 1) // max(1, size - 1) for at in range(size)}
+
+
+def _take_samples(items: list[pytest.Item]) -> None:
+    cases_by_test = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("sampled") and tier_of(item) != "slow":
+            cases_by_test[item.nodeid.partition("[")[0]].append(item)
+    for cases in cases_by_test.values():
+        for at in set(range(len(cases))) - sample_of(len(cases)):
+            cases[at].stash[OUTSIDE_SAMPLE] = True
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", action="append", choices=TIERS, help="run only the tests of this tier; may be repeated")
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-k` selects, so that it changes no test's tier
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    _take_samples(items)
     if tiers := config.getoption("tier"):
         config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in tiers])
         items[:] = [item for item in items if tier_of(item) in tiers]

@@ -77,6 +77,7 @@ def wheel(make=backend.build_wheel):
         return name.removesuffix(".whl").split("-", 2)[2], libraries(archive.namelist())
 
 
+@pytest.mark.slow
 def test_a_wheel_has_the_kernel_of_its_sources_and_fits_every_python(trees):
     tag, included = wheel()
     assert tag.startswith("py3-none-")
@@ -86,6 +87,7 @@ def test_a_wheel_has_the_kernel_of_its_sources_and_fits_every_python(trees):
 
 
 @pytest.mark.parametrize("compiler", WITHOUT_RESULT)
+@pytest.mark.sampled
 def test_without_a_working_compiler_the_wheel_is_pure(trees, monkeypatch, capsys, compiler):
     for name, value in WITHOUT_RESULT[compiler].items():
         monkeypatch.setenv(name, value)
@@ -119,6 +121,7 @@ def test_a_source_archive_has_what_builds_the_kernel_but_no_library(trees):
     assert libraries(names) == []
 
 
+@pytest.mark.slow
 def test_an_editable_install_builds_in_place_and_never_loads_a_stale_kernel(trees, monkeypatch):
     assert wheel(backend.build_editable) == ("py3-none-any", [])
     assert library.load().variants() == b"first plain"

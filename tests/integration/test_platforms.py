@@ -18,6 +18,7 @@ def run_on(system: str, program: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("arguments", [["up"], ["init", "--listen", "127.0.0.1:1"]], ids=["up", "init"])
+@pytest.mark.sampled
 def test_no_node_is_made_on_macos(arguments: list[str], tmp_path: Path) -> None:
     command = ["idunno", *arguments, "--dir", str(tmp_path / "node")]
     ended = run_on("darwin", f"sys.argv = {command!r}\nfrom idunno.cli.main import main; main()")
@@ -33,5 +34,6 @@ def test_the_client_can_be_used_on_macos() -> None:
     assert "idunno login 127.0.0.1:1" in ended.stderr.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_windows_is_named_at_import() -> None:
     assert run_on("win32", "import idunno").stderr.splitlines()[-1].startswith("ImportError: idunno runs on Linux")

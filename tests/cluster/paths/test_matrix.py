@@ -19,13 +19,14 @@ from tests.cluster.paths.cases import CASES, KEPT, KEYS
 from tests.cluster.paths.drivers import Paths
 from tests.connectors.mock_kafka import MockKafka
 
-pytestmark = [pytest.mark.cluster, pytest.mark.smoke]
+pytestmark = pytest.mark.cluster
 
 IDENTITY = "import pandas as pd\ndef predict(batch: pd.DataFrame):\n    return batch\n"
 ONLINE = ("request", "stream")
 ROUTES = [(path, way) for path in (*ONLINE, "job", "dataset") for way in ("direct", "staged")] + [("load", "direct")]
 """A staged model follows an identity stage in an application."""
 CELLS = [(name, path, way) for name in CASES for path, way in ROUTES if (name, path) != ("dtypes", "stream")]
+IN_DEFAULT_RUN = {("numbers", path, way) for path, way in ROUTES if way == "direct" or path == "job"}
 RENAMED = {
     "request": ("Error", "QUERY", "Score"),
     "stream": ("Error", "QUERY", "Score"),
@@ -88,7 +89,10 @@ def expected_cells(case, path, name):
     return pytest.approx(cells, rel=1e-12) if name.startswith("probability") else cells
 
 
-@pytest.mark.parametrize(("name", "path", "way"), CELLS)
+@pytest.mark.parametrize(
+    ("name", "path", "way"),
+    [pytest.param(*cell, marks=pytest.mark.smoke if cell in IN_DEFAULT_RUN else ()) for cell in CELLS],
+)
 def test_outputs_equal_the_librarys(paths, deployed, name, path, way):
     case = deployed(name)
     table, errors = getattr(paths, path)(case, name if way == "direct" else f"staged-{name}")
@@ -168,6 +172,7 @@ def test_text_part_has_the_released_bytes(paths, deployed, name, format):
     assert paths.part(deployed(name), name, format, keep=()).read_bytes() == TEXT_PARTS[name, format].encode()
 
 
+@pytest.mark.smoke
 def test_parquet_part_has_the_released_bytes(paths, deployed):
     """Parquet names its writer's version, so the installed pyarrow writes the expected file."""
     case, expected = deployed("numbers"), io.BytesIO()

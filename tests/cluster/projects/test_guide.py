@@ -13,7 +13,7 @@ import pytest
 from tests.cluster.harness import TOP, Cluster
 from tests.models.reader import follow
 
-pytestmark = [pytest.mark.cluster, pytest.mark.smoke]
+pytestmark = pytest.mark.cluster
 SECTIONS = ("Try it", "Deploy it", "Score a table", "Read its log", "Deploy from Python or a file")
 
 

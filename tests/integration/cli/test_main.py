@@ -40,6 +40,7 @@ def test_a_closed_standard_input_is_named(tmp_path: Path) -> None:
     assert (closed.returncode, closed.stderr) == (1, "error: standard input: Bad file descriptor\n")
 
 
+@pytest.mark.slow
 def test_a_closed_standard_error_takes_the_message_and_not_the_status(tmp_path: Path) -> None:
     assert run("nonsense", home=tmp_path, closed=2).returncode == 2
     assert run("--version", home=tmp_path, closed=2).returncode == 0
@@ -58,6 +59,7 @@ def test_a_new_descriptor_never_takes_the_place_of_a_closed_standard_one(tmp_pat
 
 
 @pytest.mark.parametrize("program", [["-m", "idunno", "status"], ["-m", "idunno.node", "--dir", "/nowhere"]])
+@pytest.mark.sampled
 def test_ctrl_c_while_it_loads_tells_no_story(program: list[str], tmp_path: Path) -> None:
     """The signal comes with the import of the first module that either loads late."""
     late = "idunno.cli.root" if program[1] == "idunno" else "idunno.node.process"
@@ -102,6 +104,7 @@ def test_somebody_without_a_name_or_home_is_somebody(tmp_path: Path, monkeypatch
     assert other.stderr == "error: ~nosuchuser/x: there is no such home directory; write the path without ~\n"
 
 
+@pytest.mark.slow
 def test_what_an_encoding_lacks_is_shown_by_its_number_and_json_is_utf_8(tmp_path: Path) -> None:
     program = (
         "import sys, click\n"

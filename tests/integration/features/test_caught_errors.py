@@ -45,6 +45,7 @@ async def main():
         "app = flask_app(); logging.basicConfig(filename='app.log')",
     ],
 )
+@pytest.mark.sampled
 def test_a_traceback_is_printed_once_however_the_app_logs(setup, tmp_path):
     (tmp_path / "app.py").write_text(f"{SCRIPT}\n{setup}\nasyncio.run(main())")
     done = subprocess.run(

@@ -11,6 +11,7 @@ from tests.support import loops
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+@pytest.mark.sampled
 def test_a_gateway_frees_its_start_slot_while_it_runs(loop):
     released = asyncio.Event()
 

@@ -84,6 +84,7 @@ async def test_all_living_nodes_are_searched_rotated_and_compressed_files_includ
     assert (counted, answer.counts) == ([], {"n1": 3, "n2": 1})
 
 
+@pytest.mark.slow
 async def test_logs_that_logrotate_has_renamed_are_searched_or_named(tmp_path: Path) -> None:
     ring = Ring(tmp_path, 1)
     names = [
@@ -124,6 +125,7 @@ async def test_a_pattern_that_never_ends_is_killed_at_the_deadline_and_the_rest_
     assert answer.unreachable["n1"].startswith("deadline-exceeded: ")
 
 
+@pytest.mark.slow
 async def test_dead_failing_and_half_read_nodes_are_named_and_the_rest_is_complete(tmp_path: Path) -> None:
     ring = Ring(tmp_path, 6)
     for number in range(1, 7):
@@ -168,6 +170,7 @@ async def test_an_asker_that_goes_away_ends_the_children_everywhere(tmp_path: Pa
     assert all(service._searches == service._queries == 0 for service in ring.services.values())
 
 
+@pytest.mark.slow
 async def test_a_real_child_is_reaped_when_its_asker_goes_away(tmp_path: Path) -> None:
     started: list[Child] = []
 

@@ -112,6 +112,7 @@ def test_one_callers_rows_that_pass_by_chance_decide_nothing_for_the_next(serve)
         ("x.set_axis(x // 2 - 1)", [6, 2, 4]),  # as a lookup, whose index has the keys
     ],
 )
+@pytest.mark.sampled
 def test_table_code_gets_its_rows_whole_and_each_output_belongs_to_its_row(serve, returned, response):
     served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x']\n    return {returned}")
     process, rows = Process(served.child.model()), [{"x": 6}, {"x": 2}, {"x": 4}]
@@ -233,6 +234,7 @@ def test_a_table_with_missing_values_gets_the_outputs_of_the_whole_table(serve, 
     ],
 )
 @pytest.mark.filterwarnings("ignore:Parsing dates")
+@pytest.mark.sampled
 def test_a_job_whose_rows_belong_together_is_one_call(serve, returned):
     frame = pandas.DataFrame({"customer": np.arange(300) % 251, "x": np.arange(300) * 7 % 300, "day": "03/11/2025"})
     frame.loc[0, "day"] = "25/11/2025"
@@ -259,6 +261,7 @@ def test_no_column_is_kept_beside_outputs_that_are_sorted_without_their_index(se
         served("id,x\na,4\nb,1\nc,2\n", "csv", keep=("id",))
 
 
+@pytest.mark.slow
 def test_a_task_whose_rows_all_fail_ends_early_and_names_a_withheld_column(serve):
     served = serve(CALLS.format("pd.DataFrame", "batch['id']"))
     calls = calls_of(served)
@@ -280,6 +283,7 @@ def test_a_job_of_one_call_fails_as_a_whole(serve):
         served("x,y\n1,1\n2\n3,3\n", "csv")
 
 
+@pytest.mark.slow
 def test_interaction_that_shows_only_in_a_later_task_fails_the_job(serve):
     code = "def predict(batch: pd.DataFrame):\n    assert not {'ft', 'm'} <= set(batch.unit)\n    return batch.x"
     served = serve(code)

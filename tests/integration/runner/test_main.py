@@ -397,6 +397,7 @@ def group(leader: int) -> list[str]:
         ("os.fork() or time.sleep(60); os._exit(4)", "exit status 4"),
     ],
 )
+@pytest.mark.sampled
 async def test_a_process_that_does_not_keep_the_protocol_ends_in_one_bounded_line(
     code: str, told: str, tmp_path: Path
 ) -> None:

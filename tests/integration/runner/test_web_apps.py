@@ -37,6 +37,7 @@ def get(model, path="/"):
     return model.inner.web.wait(fetch(model.inner.web, "GET", path), 30)
 
 
+@pytest.mark.slow
 def test_a_lifespan_gives_its_state_to_requests_and_ends_at_close(load):
     model = load("""
         import contextlib, fastapi

@@ -45,6 +45,7 @@ async def test_a_proposal_is_applied_everywhere_in_the_same_order_and_answered_w
         assert len(machines[0]) == 51
 
 
+@pytest.mark.slow
 async def test_the_answer_waits_for_the_wanted_copies_learners_included() -> None:
     async with Cluster(3, learners=1, copies=4) as cluster:
         leader = await cluster.elected()
@@ -58,6 +59,7 @@ async def test_the_answer_waits_for_the_wanted_copies_learners_included() -> Non
         assert (await leader.propose(b"z", WAIT_S))[1] == 3
 
 
+@pytest.mark.slow
 async def test_a_node_that_does_not_lead_says_so_and_names_the_leader() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -124,6 +126,7 @@ async def test_a_read_is_never_stale_though_a_deposed_leader_still_thinks_it_lea
         assert cluster.machines[old.me][-1] == (index, b"new")
 
 
+@pytest.mark.slow
 async def test_a_proposal_whose_leader_lost_its_majority_may_have_happened() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -134,6 +137,7 @@ async def test_a_proposal_whose_leader_lost_its_majority_may_have_happened() -> 
         assert "the leadership was lost: entry" in str(error)
 
 
+@pytest.mark.slow
 async def test_a_leader_that_hears_no_majority_appends_nothing_and_says_no_quorum() -> None:
     def leader_error(driver: RaftDriver) -> IdunnoError | None:
         try:
@@ -157,6 +161,7 @@ async def test_a_leader_that_hears_no_majority_appends_nothing_and_says_no_quoru
         await until(lambda: "no leader for" in str(leader_error(leader)))
 
 
+@pytest.mark.slow
 async def test_a_deadline_says_what_was_waited_for() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -171,6 +176,7 @@ async def test_a_deadline_says_what_was_waited_for() -> None:
         assert leader._replica.callers._awaited._heap == []
 
 
+@pytest.mark.slow
 async def test_each_proposal_has_its_own_deadline_though_one_timer_serves_all() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -192,6 +198,7 @@ async def test_each_proposal_has_its_own_deadline_though_one_timer_serves_all() 
         assert leader._replica.callers._proposals == {}
 
 
+@pytest.mark.slow
 async def test_bounds_are_kept_and_named() -> None:
     async with Cluster(3, config=replace(FAST, proposals_max=10)) as cluster:
         leader = await cluster.elected()
@@ -226,6 +233,7 @@ async def test_what_a_leader_inherits_is_no_proposal_of_its_own() -> None:
         assert [isinstance(answer, Exhausted) for answer in answers] == [False] * 10 + [True] * 20
 
 
+@pytest.mark.slow
 async def test_a_proposal_that_is_cancelled_leaves_nothing_behind() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -237,6 +245,7 @@ async def test_a_proposal_that_is_cancelled_leaves_nothing_behind() -> None:
         assert not leader._replica.callers._proposals
 
 
+@pytest.mark.slow
 async def test_the_role_is_told_when_the_no_op_of_the_term_is_applied_and_when_it_is_lost() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -248,6 +257,7 @@ async def test_the_role_is_told_when_the_no_op_of_the_term_is_applied_and_when_i
         assert told == [True, False]
 
 
+@pytest.mark.slow
 async def test_who_leads_is_told_on_every_node() -> None:
     async with Cluster(3) as cluster:
         told: dict[NodeId, list[tuple[NodeId | None, Term]]] = {name: [] for name in cluster.voters}
@@ -274,6 +284,7 @@ async def test_before_it_is_started_it_answers_that_it_is_not_running() -> None:
     await driver.stop(transfer=True)
 
 
+@pytest.mark.slow
 async def test_stop_hands_the_leadership_over_before_it_ends() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -286,6 +297,7 @@ async def test_stop_hands_the_leadership_over_before_it_ends() -> None:
         assert isinstance(await outcome(leader.propose(b"y", WAIT_S)), NotLeader)
 
 
+@pytest.mark.slow
 async def test_a_leader_whose_disk_refuses_steps_aside_and_comes_back_when_it_works_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -310,6 +322,7 @@ async def test_a_leader_whose_disk_refuses_steps_aside_and_comes_back_when_it_wo
         await until(lambda: new.lag()[leader.me] == 0)
 
 
+@pytest.mark.slow
 async def test_a_node_whose_log_cannot_be_read_for_a_while_applies_on_when_it_can(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -330,6 +343,7 @@ async def test_a_node_whose_log_cannot_be_read_for_a_while_applies_on_when_it_ca
         await until(lambda: restarted.problem is None)
 
 
+@pytest.mark.slow
 async def test_an_entry_that_cannot_be_applied_stops_the_node_and_it_says_so() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -380,6 +394,7 @@ async def test_a_leader_that_cannot_read_old_entries_for_a_while_feeds_a_late_fo
         assert leader.problem is None
 
 
+@pytest.mark.slow
 async def test_while_one_sync_runs_all_that_comes_shares_the_next() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()
@@ -396,6 +411,7 @@ async def test_while_one_sync_runs_all_that_comes_shares_the_next() -> None:
         assert disk.syncs - before <= 3
 
 
+@pytest.mark.slow
 async def test_idle_nodes_say_little() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()

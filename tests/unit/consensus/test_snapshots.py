@@ -335,6 +335,7 @@ async def test_the_log_does_not_grow_from_snapshot_to_snapshot_when_bytes_make_t
 
 
 @pytest.mark.parametrize("entries", [4, 1_000_000])
+@pytest.mark.sampled
 async def test_the_larger_the_last_snapshot_the_later_the_next_one(
     entries: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

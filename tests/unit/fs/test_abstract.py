@@ -23,14 +23,17 @@ class Fixtures(abstract.AbstractFixtures):  # type: ignore[misc]
         return IdunnoFileSystem("/fake")
 
 
+@pytest.mark.sampled
 class TestCopy(abstract.AbstractCopyTests, Fixtures):  # type: ignore[misc]
     pass
 
 
+@pytest.mark.sampled
 class TestGet(abstract.AbstractGetTests, Fixtures):  # type: ignore[misc]
     pass
 
 
+@pytest.mark.sampled
 class TestPut(abstract.AbstractPutTests, Fixtures):  # type: ignore[misc]
     pass
 

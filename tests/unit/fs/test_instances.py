@@ -197,6 +197,7 @@ def test_a_forked_child_neither_stores_nor_misses_what_its_parent_writes(fake: F
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.slow
 def test_an_open_file_is_read_on_in_a_forked_child(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
     content = os.urandom(9 * 1024 * 1024)
     fake.world.put("a", content)

@@ -38,6 +38,7 @@ def contents(fake: FakeCluster, name: str) -> list[bytes]:
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 4097, BLOCK, len(LARGE)])
 @pytest.mark.parametrize("step", [1_000_000, 2 * BLOCK])
+@pytest.mark.sampled
 def test_one_version_appears_at_close(fake: FakeCluster, fs: IdunnoFileSystem, size: int, step: int) -> None:
     with fs.open("a", "wb") as file:
         for at in range(0, size, step):

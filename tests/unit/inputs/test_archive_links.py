@@ -104,6 +104,7 @@ def small_windows(monkeypatch):
 
 @pytest.mark.parametrize("pack", [bytes, gzip.compress])
 @pytest.mark.parametrize("form", [tarfile.GNU_FORMAT, tarfile.PAX_FORMAT])
+@pytest.mark.sampled
 def test_each_link_in_a_tar_has_the_same_row_in_jobs_and_splits(tmp_path, pack, form):
     members = [*LINKED, *((name, content, content) for name, content in FILES), *HARD_LINKED]
     content = pack(tar(members, form))
@@ -188,6 +189,7 @@ DAMAGE = {
 
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("pack", [bytes, gzip.compress])
+@pytest.mark.sampled
 def test_a_tar_that_may_hide_members_is_refused(tmp_path, monkeypatch, damage, pack):
     content = pack(DAMAGE[damage](tar(FILES)))
     monkeypatch.setattr(sources, "WINDOW_BYTES", max(12_288, len(content) - 10_000))

@@ -58,6 +58,7 @@ def read(path, content):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("before", [0, 985, 1_100])
+@pytest.mark.sampled
 def test_what_pythons_writer_wrote_is_read(tmp_path, seed, before):
     rng = random.Random(seed)
     texts = odd_texts(rng, PIECES, before)
@@ -68,6 +69,7 @@ def test_what_pythons_writer_wrote_is_read(tmp_path, seed, before):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("before", [0, 985, 1_100])
+@pytest.mark.sampled
 def test_what_spark_wrote_is_read(tmp_path, seed, before):
     texts = odd_texts(random.Random(seed), ["a", '"', '"\n', '\\a"', ",", "\n"], before)
     texts = [re.sub(r'^([^"]*"),', r"\1a,", text) for text in texts]  # else a cell may have two valid readings
@@ -76,6 +78,7 @@ def test_what_spark_wrote_is_read(tmp_path, seed, before):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("write", "pieces"), [(standard, PIECES), (spark, ["a", '"', '"\n', ",", "\n"])])
+@pytest.mark.sampled
 def test_splits_have_the_rows_that_were_written(tmp_path, seed, write, pieces):
     rng = random.Random(seed)
     texts = odd_texts(rng, pieces, rng.choice([985, 1_100]))
@@ -85,6 +88,7 @@ def test_splits_have_the_rows_that_were_written(tmp_path, seed, write, pieces):
 
 @pytest.mark.parametrize("before", [0, 998, 1_500])
 @pytest.mark.parametrize("text", ['Steps:\nopen C:\\temp\\"\n7,then restart\nthanks', 'a\\"\n7,b', 'a\\"\n7,b\n'])
+@pytest.mark.sampled
 def test_a_line_that_ends_like_an_escape_does_not_end_its_cell(tmp_path, before, text):
     texts = [*["plain"] * before, text, "last"]
     assert read(tmp_path / "t", standard([("id", "text"), *enumerate(texts)])) == texts

@@ -222,6 +222,7 @@ def patches(width: int, height: int) -> Image.Image:
     "steps",
     [{"shortest_edge": 16}, {"shortest_edge": 16, "crop": (13, 13)}, {"letterbox": (30, 30)}, {"size": (9, 20)}],
 )
+@pytest.mark.sampled
 def test_reduce_jpeg_leaves_everything_in_its_place(turned: int, steps: dict[str, Any]) -> None:
     exif = Image.Exif()
     exif[0x0112] = turned

@@ -103,6 +103,7 @@ def test_keys_that_are_ids_are_not_all_kept(path):
 
 @pytest.mark.parametrize("before", [5, 1500])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
+@pytest.mark.sampled
 def test_escaped_quotation_marks_are_read_wherever_they_begin(path, before, end):
     odd = [
         'said "no" twice',

@@ -93,6 +93,7 @@ REGULAR = st.integers(0, 99).map(lambda n: json.dumps({"id": "r", "a": n / 2, "b
     st.integers(1, 20),
 )
 @settings(max_examples=examples(60), deadline=None)
+@pytest.mark.slow
 def test_json_lines_are_read_as_by_the_careful_reader(tmp_path_factory, lines, options, step):
     head = [json.dumps({"id": "r", "a": 0.5, "b": "w", "c": n}) for n in range(5)]
     options = Options(keep=("id",)) if options.keep_all else options  # the types of others vary by chunk
@@ -120,6 +121,7 @@ def test_ordinary_files_need_no_python_value_for_each_cell(tmp_path, monkeypatch
     assert all(isinstance(chunk.rows, Converted) for chunk in read_all(tmp_path / "t", MIXED, step=25, kind=""))
 
 
+@pytest.mark.slow
 def test_a_compressed_file_is_read_forwards_although_its_chunks_need_the_careful_reader(tmp_path, monkeypatch):
     monkeypatch.setattr(record_file, "PART_BYTES", 9000)
     (tmp_path / "t").write_bytes(gzip.compress(b'{"a": 1.5, "b": 7, "c": 2}\n' * 6000))

@@ -779,6 +779,7 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
 
 
 @pytest.mark.parametrize(("content", "model", "expected"), [pytest.param(*way, id=name) for name, *way in WAYS])
+@pytest.mark.sampled
 def test_a_saved_table_is_read_right_or_refused_with_its_cause(
     tmp_path: Path, content: bytes, model: Signature, expected: Any
 ) -> None:

@@ -268,5 +268,6 @@ def test_large_json_values_are_made_one_after_the_other(monkeypatch: pytest.Monk
     assert read(PATH, content, FOUR, "jsonl") == at_once
 
 
+@pytest.mark.slow
 def test_a_name_of_many_brackets_or_spaces_does_not_take_minutes():
     assert bare_name("[" * 100_000 + "a") == bare_name(" " * 500_000 + "a") == bare_name("a  (cm)") == "a"

@@ -151,6 +151,7 @@ def test_a_draft_fits_its_script(serve, tmp_path, variant):
 
 
 @pytest.mark.parametrize("form", ["array", "frame", "dicts", "texts"])
+@pytest.mark.sampled
 def test_two_pickles_are_chained_whatever_their_names(serve, tmp_path, form):
     import pandas as pd
     from sklearn import feature_extraction, naive_bayes, pipeline, preprocessing

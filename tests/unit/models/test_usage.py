@@ -74,6 +74,7 @@ def deployed_alone(tmp_path, body, top=""):
         ("Own('data')", "class Own:\n def __init__(self, at): self.at = at\n def all(self): os.walk(self.at)"),
     ],
 )
+@pytest.mark.sampled
 def test_a_folder_that_is_used_as_a_path_is_uploaded(tmp_path, body, top):
     assert deployed_alone(tmp_path, body, top) == (True, False)
 

@@ -169,6 +169,7 @@ def test_answers_that_are_all_alike_decide_nothing(tmp_path: Path) -> None:
     assert not model.policy.is_decided  # only the caller keeps a verdict
 
 
+@pytest.mark.slow
 def test_a_model_that_never_returns_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.runner.batching.synthetic.CHECK_S", 0.2)
     signature = load_model("onnx", str(endless(tmp_path, always=True)), 1).signature

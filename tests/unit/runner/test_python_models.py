@@ -150,6 +150,7 @@ def test_a_bad_row_costs_only_its_own_answer_though_the_model_changes_its_batch(
         ("[__import__('collections').UserString('yes') for row in batch]", "yes"),
     ],
 )
+@pytest.mark.sampled
 def test_answers_of_any_usual_form_become_json(serve, returned, answer):
     assert serve(f"async def predict(batch):\n    return {returned}")([[1, 2]] * 3) == [answer] * 3
 

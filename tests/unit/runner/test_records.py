@@ -102,6 +102,7 @@ def described(batch: Batch) -> object:
 @example([{"a": 1e5}, {"a": 1}], INPUTS[3], True, "", None)
 @example([{"0": 1, "1": 2}], INPUTS[3], True, "", None)
 @example([{"a": 1, "b": "", "c": True, "d": 0.5}, {"a": 2**63}, [{"a": 1}, {"a": 0.5}]], INPUTS[-2], True, "", None)
+@pytest.mark.slow
 def test_records_are_read_as_jobs_read_them(
     values: list[object], inputs: tuple[TensorSpec, ...], merged: bool, kind: str, indent: int | None
 ) -> None:

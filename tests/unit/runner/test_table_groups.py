@@ -61,6 +61,7 @@ def rows_of(part):
 
 
 @pytest.mark.parametrize("chosen", [{}, {"keep": ("id",)}, {"keep_all": True}])
+@pytest.mark.sampled
 def test_group_has_what_its_files_would_have_alone(runner, tmp_path, chosen):
     splits = Splits(runner, tmp_path, **chosen)
     alone = [splits.score({name: content}) for name, content in FILES.items()]

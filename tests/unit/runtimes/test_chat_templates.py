@@ -78,6 +78,7 @@ def assert_repaired(model, sent, meant):
         ("llama mistral nemo", [*PARALLEL, MORE], [*IN_TURN[:2], result("a", "rain\n\nmore"), *IN_TURN[3:]]),
     ],
 )
+@pytest.mark.sampled
 def test_a_refused_conversation_is_rewritten(strict, rules, sent, meant):
     assert_repaired(strict, request(sent, rules=rules), request(meant))
 

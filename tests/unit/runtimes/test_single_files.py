@@ -30,6 +30,7 @@ PICKLES = {
 
 
 @pytest.mark.parametrize("name", PICKLES)
+@pytest.mark.sampled
 def test_a_pickled_pair_serves_under_any_name(serve, tmp_path, name):
     assert serve(write(tmp_path, {name: PICKLES[name]}) / name)(ROWS) == pytest.approx(TARGET)
 

@@ -123,6 +123,7 @@ def test_a_kept_new_category_gets_the_extra_index_and_a_note(serve, saved):
         (["true", "false"], "", [True, False, "False"], [0, 1, 1]),
     ],
 )
+@pytest.mark.sampled
 def test_an_indexed_column_takes_what_spark_has_cast_to_its_labels(serve, saved, labels, toml, cells, codes):
     assert serve(saved(indexer("c", "i", labels, "keep"), toml=toml))([{"c": cell} for cell in cells]) == codes
 
@@ -293,6 +294,7 @@ def _forest(**changes):
         (_forest(split={"featureIndex": 0, "leftCategoriesOrThreshold": [0], "numCategories": 2**31 - 1}), "so many"),
     ],
 )
+@pytest.mark.sampled
 def test_a_stage_that_cannot_be_computed_fails_the_load(serve, saved, stage, said):
     with pytest.raises(ValueError, match=said):
         serve(saved(stage))

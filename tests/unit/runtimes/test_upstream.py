@@ -171,6 +171,7 @@ BEGUN = event(chunk("x"))
         (lambda it: it.stream(BEGUN, b"data: " + b"x" * 2_000_000), 502, "more than 1 MiB"),
     ],
 )
+@pytest.mark.sampled
 def test_a_stream_that_has_begun_fails_and_is_not_repeated(servers, load, respond, status, message):
     model = load(servers)
     servers[0].respond = respond
@@ -193,6 +194,7 @@ def test_a_stream_that_has_begun_fails_and_is_not_repeated(servers, load, respon
         (lambda it: it.stream(event({"error": {"type": "crash", "code": 500}})), 500, "crash"),
     ],
 )
+@pytest.mark.sampled
 def test_another_server_answers_for_one_that_fails(servers, load, respond, status, code):
     model, (a, b) = load(servers), servers
     a.respond = respond

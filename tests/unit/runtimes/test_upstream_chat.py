@@ -117,6 +117,7 @@ def test_reasoning_is_sent_in_both_spellings(chat, thinks, effort):
         ({"reasoning", "reasoning_effort"}, "bad request"),
     ],
 )
+@pytest.mark.sampled
 def test_only_a_refused_spelling_is_left_out(chat, refused, why):
     def fields(body):
         return {*body, *body["messages"][1]}
@@ -171,6 +172,7 @@ def test_a_refused_conversation_is_rewritten(chat, sent, why, meant):
     ],
 )
 @pytest.mark.parametrize("name", ["max_tokens", "max_completion_tokens"])
+@pytest.mark.sampled
 def test_a_limit_beyond_the_free_context_is_lowered(chat, why, limit, name):
     got = chat(**{name: 900}, refuses=lambda body: body.get(name, 0) > 750 and why)
     assert ([body.get(name) for body in got.sent], bool(got.note)) == ([900, limit], True)

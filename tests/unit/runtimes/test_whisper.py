@@ -150,6 +150,7 @@ def test_what_cannot_be_served_is_refused_with_the_way_out(files, choices, why):
 
 
 @pytest.mark.parametrize("suffix", CODECS)
+@pytest.mark.sampled
 def test_each_format_becomes_mono_at_16_khz(suffix):
     samples, notes = decoded(recording(tone(1), suffix, 48_000, "stereo"))
     assert len(samples) == pytest.approx(RATE, rel=0.03)
@@ -222,6 +223,7 @@ def segments(whisper, *words):
 
 
 @pytest.mark.parametrize("pause", [2, 8, 20, 45])
+@pytest.mark.sampled
 def test_no_segment_spans_a_long_pause(whisper, engine, pause):
     engine.distort = lambda tokens: [TIME, *(one for one in tokens if one < TIME), TIME + 1499]  # the whole window
     found = segments(whisper, (0, 4), (1, 1), (0, pause), (2, 9), (0, 6))
@@ -319,6 +321,7 @@ def test_a_loop_is_sampled_again_and_a_text_that_may_be_cut_gets_timestamps(whis
     ],
     ids=lambda value: "file" if isinstance(value, bytes) else None,
 )
+@pytest.mark.sampled
 def test_a_bad_request_names_its_field(whisper, file, fields, param):
     with pytest.raises(ApiError) as caught:
         whisper.call(TRANSCRIPTIONS, file, **fields)

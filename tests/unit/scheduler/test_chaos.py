@@ -95,6 +95,7 @@ class Chaos:
 
 
 @pytest.mark.parametrize("seed", seeds(40))
+@pytest.mark.sampled
 async def test_every_query_is_answered_once_whatever_happens(seed: int) -> None:
     chaos = Chaos(seed)
     async with chaos.world as world:

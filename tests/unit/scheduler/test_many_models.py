@@ -153,6 +153,7 @@ async def test_who_lists_the_models_has_only_those_looked_at_that_fail(monkeypat
         assert len(looked) < 5
 
 
+@pytest.mark.slow
 async def test_with_a_roster_that_never_rests_the_last_model_has_its_turn_too() -> None:
     async with World(config=SchedulerConfig(scheduler_works="always")) as world:
         world.lead(1)

@@ -99,6 +99,7 @@ def test_the_entry_node_dies_at_every_step_of_a_put(entry: int, content: bytes) 
 
 @pytest.mark.parametrize("content", [SMALL, CONTENT], ids=["small", "large"])
 @pytest.mark.parametrize("step", [0, 3, 9])
+@pytest.mark.sampled
 async def test_a_put_goes_on_when_its_entry_node_is_stopped_in_order(step: int, content: bytes) -> None:
     async with World(6) as world:
         count = itertools.count()
@@ -311,6 +312,7 @@ async def test_a_put_whose_time_is_over_before_its_commit_was_sent_pins_nothing(
     ],
 )
 @pytest.mark.parametrize("content", [SMALL, CONTENT], ids=["small", "large"])
+@pytest.mark.sampled
 async def test_a_put_needs_the_smaller_of_four_and_the_nodes_present(
     size: int, away: int, copies: int, degraded: bool, content: bytes
 ) -> None:

@@ -115,6 +115,7 @@ async def test_cancelling_a_call_reaches_its_handler(loop: str, way: str) -> Non
 
 
 @WAYS
+@pytest.mark.sampled
 async def test_a_call_cancelled_before_its_handler_ran_leaves_nothing_behind(loop: str, way: str) -> None:
     async with calling(way) as (caller, server, story):
         for _ in range(2000):  # more than may be under way at once

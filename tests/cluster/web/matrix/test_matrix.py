@@ -11,7 +11,7 @@ from tests.cluster.web.matrix.servers import PYTHON, ROWS, own_server, responses
 
 pytestmark = pytest.mark.cluster
 
-IN_DEFAULT_RUN = ("weights-in-main", "one-thread", "guards")
+IN_DEFAULT_RUN = ("weights-in-main", "guards")
 
 
 @pytest.fixture(scope="module")

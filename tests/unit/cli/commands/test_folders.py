@@ -109,6 +109,7 @@ def test_what_cannot_be_stored_of_a_folder_is_said_all_at_once(idunno: Terminal,
     assert idunno("put", str(folder), "..").error.startswith("error: '..' is not a valid file name")
 
 
+@pytest.mark.slow
 def test_a_file_that_changes_or_goes_while_its_folder_is_stored_keeps_no_other_back(
     idunno: Terminal, tmp_path: Path
 ) -> None:

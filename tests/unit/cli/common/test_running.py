@@ -36,6 +36,7 @@ def commands(group: click.Group = cli, path: tuple[str, ...] = ()) -> Iterator[t
 
 
 @pytest.mark.parametrize(("path", "command"), list(commands()), ids=lambda value: str(value))
+@pytest.mark.sampled
 def test_every_command_has_the_common_options_and_a_help_with_an_example(
     idunno: Terminal, path: tuple[str, ...], command: click.Command
 ) -> None:

@@ -1,6 +1,8 @@
 # Which requests a client may send again when an answer was lost: each method says it.
 from __future__ import annotations
 
+import pytest
+
 from tests.unit.rpcs import public_methods
 
 REPEATED = {
@@ -31,6 +33,7 @@ REPEATED = {
 }
 
 
+@pytest.mark.slow
 def test_what_changes_something_is_repeated_by_its_id() -> None:
     changing = {method.name: method for method in public_methods() if method.changes}
     for field, names in REPEATED.items():

@@ -101,6 +101,7 @@ def test_files_of_another_way_or_user_are_not_kept(project, is_container, user, 
         (".cache/whisper/base.pt", "faq.txt", "new", False),
     ],
 )
+@pytest.mark.sampled
 def test_an_apps_own_file_gets_a_warning_when_its_inputs_change(project, fetched, file, text, is_outdated):
     (project / "faq.txt").write_text("old")
     inputs = input_hashes({path.name: path for path in project.iterdir()}, {})

@@ -38,6 +38,7 @@ def play(fake: FakeCluster, body: Callable[[Cluster], Awaitable[None]], *, timeo
 
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 4097, 9 * 1024 * 1024])
+@pytest.mark.sampled
 async def test_what_was_put_is_what_is_got(tmp_path: Path, size: int) -> None:
     content = os.urandom(size)
     (tmp_path / "a").write_bytes(content)

@@ -17,6 +17,7 @@ def zeros_and_data(rng: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.sampled
 def test_what_is_written_with_holes_reads_the_same(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     pieces = [zeros_and_data(rng) for _ in range(3)]

@@ -31,6 +31,7 @@ def test_malformed_uri_gets_the_valid_forms(uri):
         asyncio.run(mlflow.resolve(uri, 1))
 
 
+@pytest.mark.slow
 def test_silent_server_ends_the_wait(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
         monkeypatch.setenv("MLFLOW_TRACKING_URI", f"http://127.0.0.1:{server.getsockname()[1]}")

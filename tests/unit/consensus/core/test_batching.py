@@ -4,6 +4,8 @@ from __future__ import annotations
 import asyncio
 import random
 
+import pytest
+
 from idunno.consensus.core.batching import COMPANY_MIN, QUIET_S, STALE_S, WAIT_MAX_S, Gathering
 from idunno.consensus.core.messages import Append
 from tests.unit.consensus.drivers import WAIT_S, Cluster
@@ -59,6 +61,7 @@ def test_answers_of_long_ago_add_nothing_to_those_of_now() -> None:
     assert gathering.first(1.0 + 2 * STALE_S) == 0
 
 
+@pytest.mark.slow
 async def test_callers_that_ask_again_share_appends_though_they_come_back_one_after_another() -> None:
     async with Cluster(3) as cluster:
         leader = await cluster.elected()

@@ -123,6 +123,7 @@ def test_marks_only_rise_and_outlive_a_restart_but_not_a_recovery_into_another_c
 
 
 @pytest.mark.parametrize("seed", range(25))
+@pytest.mark.sampled
 def test_nobody_whose_disk_kept_its_word_is_ever_refused(seed: int) -> None:
     """Cores with loss, crashes that lose what was not synced, cut logs and snapshots; every restart
     shows its claim."""

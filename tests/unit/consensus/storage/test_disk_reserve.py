@@ -292,6 +292,7 @@ async def take(cluster: Snapshotting) -> None:
     snapshots._cramped = False
 
 
+@pytest.mark.slow
 async def test_with_all_disks_full_a_leader_that_dies_is_replaced() -> None:
     async with Snapshotting(config=SELDOM) as cluster:
         await cluster.fill(5)

@@ -41,6 +41,7 @@ def test_the_random_log_does_something_of_every_kind() -> None:
 
 
 @pytest.mark.parametrize(("seed", "length"), [(0, 600), (1, 600), (2, 2_000)])  # the last reaches the newest version
+@pytest.mark.sampled
 def test_two_machines_and_one_restored_half_way_are_equal(seed: int, length: int) -> None:
     world = history(seed, length)
     other = ClusterStateMachine()
@@ -113,6 +114,7 @@ def test_a_newer_snapshot_is_incompatible() -> None:
         machine_from(b"".join(snapshots.encode(head, [])))
 
 
+@pytest.mark.slow
 def test_a_capture_gives_the_machine_as_it_was_whatever_is_applied_meanwhile() -> None:
     """With every kind of command between any two pieces."""
     rng = random.Random(3)

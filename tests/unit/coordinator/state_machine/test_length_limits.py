@@ -36,6 +36,7 @@ def longer(value: Any) -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("command", [one for one in COMMANDS if not isinstance(one, c.Genesis)], ids=tag)
+@pytest.mark.sampled
 def test_no_text_of_a_command_is_kept_at_any_length(command: c.Command) -> None:
     given = [(one, "r") for one in longer(command)] + [(command, "r" * LONG)]
     for one, request in given:

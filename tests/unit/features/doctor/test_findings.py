@@ -68,6 +68,7 @@ def test_a_link_is_named_with_its_direction_and_protocol():
     assert (found.node, found.text) == ("b", "a, c cannot reach it at b:7400 over UDP: no datagram arrives")
 
 
+@pytest.mark.slow
 def test_the_directory_of_a_dead_node_tells_why_it_does_not_start(tmp_path):
     port, node = free_ports(1), tmp_path / "node"
     init(node, f"127.0.0.1:{port}", "one", "")

@@ -43,6 +43,7 @@ def page(signature, stored, age=45.0):
 
 
 @pytest.mark.parametrize("signature", [NAMED, ANY])
+@pytest.mark.sampled
 def test_the_first_day_is_compared_with_the_table_and_its_label_and_id_do_no_harm(table, signature):
     stored, _ = profile_of("train.csv", table, "csv", signature, ())
     assert "compared with train.csv (6000 rows, 2 columns" in page(signature, stored)

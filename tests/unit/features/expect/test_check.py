@@ -67,6 +67,7 @@ WRITERS = {
 
 
 @pytest.mark.parametrize("name", WRITERS)
+@pytest.mark.sampled
 async def test_formats(classifier, tmp_path, name):
     def save(table):
         WRITERS[name](table, tmp_path / name)
@@ -92,6 +93,7 @@ async def test_formats(classifier, tmp_path, name):
     ],
     ids=",".join,
 )
+@pytest.mark.sampled
 async def test_names_of_outputs(classifier, tmp_path, outputs):
     await assert_each_is_checked(classifier, X, outputs, lambda table: table)
     await check(classifier, as_csv(X.assign(**outputs), tmp_path))
@@ -125,6 +127,7 @@ async def test_a_table_that_proves_nothing_is_refused(classifier, table):
 
 @pytest.mark.parametrize("names", [["a", "b", "c"], [0, 1, 2]])
 @pytest.mark.parametrize("output", ["prediction", "churn"])
+@pytest.mark.sampled
 async def test_a_model_without_column_names(serve, tmp_path, names, output):
     served = served_from(LogisticRegression().fit(X.to_numpy(), TRUTH), tmp_path)
     for save in (lambda table: table, lambda table: as_csv(table, tmp_path)):
@@ -137,6 +140,7 @@ async def test_a_model_without_column_names(serve, tmp_path, names, output):
 @pytest.mark.parametrize(
     "names", [("output_0", "output_1"), ("pred_0", "pred_1"), ("width", "height"), ("pred_w", "pred_h")]
 )
+@pytest.mark.sampled
 async def test_several_targets(serve, tmp_path, names):
     model = Ridge().fit(X, X[["a", "b"]])
     outputs = dict(zip(names, model.predict(X).T, strict=True))
@@ -317,12 +321,14 @@ RIGHT_AND_WRONG = {
 
 
 @pytest.mark.parametrize("case", RIGHT_AND_WRONG)
+@pytest.mark.sampled
 async def test_the_right_model_passes(serve, tmp_path, case):
     columns, right, _ = RIGHT_AND_WRONG[case]
     assert "ignored no column" in await check(fixed(serve, right), as_csv(numbered(columns), tmp_path))
 
 
 @pytest.mark.parametrize("case", RIGHT_AND_WRONG)
+@pytest.mark.sampled
 async def test_the_wrong_model_is_refused(serve, tmp_path, case):
     columns, _, wrong = RIGHT_AND_WRONG[case]
     with pytest.raises((InvalidArgument, ModelFailed)):

@@ -156,6 +156,7 @@ def save(request, tmp_path):
 
 
 @pytest.mark.parametrize("case", TWINS)
+@pytest.mark.sampled
 async def test_the_right_twin_passes(serve, save, case):
     table, code, right, _ = TWINS[case]
     told = await check(serve(code.replace("GAP", right)), save(table))
@@ -163,6 +164,7 @@ async def test_the_right_twin_passes(serve, save, case):
 
 
 @pytest.mark.parametrize("case", TWINS)
+@pytest.mark.sampled
 async def test_the_wrong_twin_is_refused(serve, save, case):
     table, code, _, wrong = TWINS[case]
     with pytest.raises(ModelFailed):
@@ -259,6 +261,7 @@ async def test_a_vectorizer_passes_with_another_spelling(serve, tmp_path, save):
         (ROWS.assign(prediction=RISK), "{'predicted_price': 0.0, 'margin': risk}"),
     ],
 )
+@pytest.mark.sampled
 async def test_an_output_that_has_lost_its_fractions_is_not_passed_over(serve, table, result):
     with pytest.raises((InvalidArgument, ModelFailed)):
         await check(serve(of_row(result)), table)

@@ -85,6 +85,7 @@ def test_wrong_arguments_are_refused(save, model, example, error):
         save(model, example)
 
 
+@pytest.mark.slow
 def test_files_hold_no_cell_and_only_the_used_part_of_a_module(save, tmp_path, monkeypatch):
     module = ModuleType("beside")
     vars(module).update(FACTOR=3, OFFSET=1, UNUSED="MARKER")

@@ -80,6 +80,7 @@ def image(size):
         ("pd.DataFrame", "return batch[0] + batch[1]", "", [[1, 2], [3, 4]]),
     ],
 )
+@pytest.mark.sampled
 def test_the_same_code_answers_every_recorded_row_alike(recorded, replayed, annotation, code, toml, rows):
     assert "error" not in str(recorded(function(annotation, code), toml)(rows))
     assert replayed(function(annotation, code), toml) == {"rows": 2}

@@ -80,6 +80,7 @@ async def test_schedules_with_one_output_take_turns():
 
 
 @pytest.mark.parametrize("away_s", [0, 1, 8, None])
+@pytest.mark.sampled
 async def test_each_time_runs_once_wherever_the_leader_freezes_or_dies(monkeypatch, away_s):
     monkeypatch.setattr(records, "VERSIONS_KEPT", 1)
     monkeypatch.setattr(launcher, "JOBS_KEPT", 1)
@@ -236,6 +237,7 @@ async def test_bad_schedules_and_too_many_are_refused(monkeypatch):
                 await cluster.add(actor=actor)
 
 
+@pytest.mark.slow
 async def test_a_frequent_schedule_fills_neither_the_ledger_nor_the_store():
     async with running() as cluster:
         await cluster.add("* * * * *")

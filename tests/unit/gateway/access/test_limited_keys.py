@@ -187,6 +187,7 @@ async def test_every_route_with_each_kind_of_key(protocol, address, node_calls):
     ],
 )
 @pytest.mark.real_time
+@pytest.mark.sampled
 async def test_at_the_host_of_an_app_every_route_is_the_apps(host, address, node_calls, monkeypatch):
     def respond(call):
         assert b"authorization" not in dict(call.head.headers)

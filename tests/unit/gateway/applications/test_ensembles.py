@@ -48,6 +48,7 @@ def classified(label, probabilities):
 
 @pytest.mark.parametrize("weights", WEIGHTS)
 @pytest.mark.parametrize("classes", [["b", "Z", "10", "9"], [10, 9, -1], [True, False], [2.0, 10.0]])
+@pytest.mark.sampled
 def test_classifiers_equal_a_voting_classifier_also_in_ties(classes, weights):
     from sklearn.ensemble import VotingClassifier
     from sklearn.neighbors import KNeighborsClassifier
@@ -122,6 +123,7 @@ def test_the_output_vote_can_still_choose_a_model():
     assert {read_stage(text).mode for text in ("vote:a", "vote:a,mean:b")} == {"choose"}
 
 
+@pytest.mark.slow
 def test_classes_and_clusters_have_no_mean_but_whole_scores_have(tmp_path):
     from sklearn import cluster, linear_model, tree
 

@@ -387,6 +387,7 @@ def test_requests_may_arrive_in_any_pieces(requests: list[tuple[bytes, bytes]], 
 
 @given(REQUESTS, st.lists(st.tuples(st.integers(0, 5000), st.binary(max_size=3)), min_size=1, max_size=4), st.data())
 @settings(max_examples=examples(300), deadline=None)
+@pytest.mark.slow
 def test_damaged_requests_are_served_or_refused(
     requests: list[tuple[bytes, bytes]], damage: list[tuple[int, bytes]], data: st.DataObject
 ) -> None:

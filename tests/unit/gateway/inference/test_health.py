@@ -111,6 +111,7 @@ def test_one_failure_lists_a_dead_model_until_it_works_again_without_traffic(fau
 @pytest.mark.parametrize("has_served", [True, False])
 @pytest.mark.parametrize("share", [0.2, 0.9, 1.0])
 @pytest.mark.parametrize("rejection", BAD_ROW_ERRORS)
+@pytest.mark.sampled
 def test_bad_requests_are_counted_but_are_no_faults(rejection, share, has_served):
     gateway, rng = Gateway(rejection), random.Random(1)
     if has_served:

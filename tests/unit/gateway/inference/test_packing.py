@@ -77,6 +77,7 @@ def requests(draw: st.DrawFn) -> tuple[tuple[int, ...], object]:
 @example(((3,), [[1, 2, 3], [4, 5, 6]]), "float32", None)
 @example(((3,), [2**53 + 1, 0, 0]), "float32", None)
 @example(((3,), [1e39, 0, 0]), "float32", None)
+@pytest.mark.slow
 def test_packed_rows_are_those_of_jobs(
     tmp_path_factory: pytest.TempPathFactory, request_: tuple[tuple[int, ...], object], type_: str, indent: int | None
 ) -> None:

@@ -134,6 +134,7 @@ class Lake:
 
 @pytest.mark.parametrize("format", FORMATS)
 @pytest.mark.parametrize("kind", ["csv", "documents"])
+@pytest.mark.sampled
 def test_no_row_vanishes_or_has_two_results(kind, format):
     for seed in seeds(500):
         rng, lake = random.Random(seed), Lake(kind, format)

@@ -62,6 +62,7 @@ def test_splits_of_text_have_the_rows_of_the_whole_file(tmp_path, seed):
 
 
 @pytest.mark.parametrize("encode", [lambda text: gzip.compress(text.encode(), 0), lambda text: text.encode("utf-16")])
+@pytest.mark.sampled
 def test_compressed_or_recoded_text_is_divided_by_rows(tmp_path, encode):
     text = messy_csv(random.Random(1)).lstrip("\ufeff")
     assert asyncio.run(OneFile(tmp_path, "csv", encode(text)).rows(5_000)) == asyncio.run(
@@ -86,6 +87,7 @@ def parquet(rows, group_rows):
     return table, file.getvalue()
 
 
+@pytest.mark.slow
 def test_only_the_needed_columns_and_row_groups_of_parquet_are_fetched(tmp_path):
     table, content = parquet(30_000, 10_000)
     file = OneFile(tmp_path, "parquet", content)
@@ -101,6 +103,7 @@ def test_long_footer_is_fetched_and_a_truncated_file_refused(tmp_path):
 
 
 @pytest.mark.parametrize("window", [12_288, 12_800, 13_000, 13_824, 24_576, 10**6])
+@pytest.mark.sampled
 def test_shard_is_divided_wherever_its_windows_end(tmp_path, monkeypatch, window):
     monkeypatch.setattr(sources, "WINDOW_BYTES", window)
     content = shard(range(12))

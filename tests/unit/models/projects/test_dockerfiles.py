@@ -278,6 +278,7 @@ def suggested(files: Files, path: str = ".", **options: Any) -> list[str]:
         {"plumber.R": "", "Dockerfile": "FROM rstudio/plumber\nCOPY . ."},
     ],
 )
+@pytest.mark.sampled
 def test_what_a_container_fixes_gets_its_command_once(files: Files) -> None:
     assert suggested(files) == ["idunno deploy churn . --container"]
     assert suggested({}, container=False) == []

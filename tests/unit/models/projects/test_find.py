@@ -81,6 +81,7 @@ def test_a_failure_ends_with_one_command_for_the_app_and_its_pins() -> None:
         ({"a.py": APP, "b.py": TOY, "Dockerfile": "CMD ./go.sh", "go.sh": "python a.py\nexec python b.py"}, "b:app"),
     ],
 )
+@pytest.mark.sampled
 def test_one_app_wins(files: Files, expected: str) -> None:
     assert launch(find(files)) == Launch(expected)
 

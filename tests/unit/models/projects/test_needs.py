@@ -174,6 +174,7 @@ def test_one_message_has_all_and_its_command_lacks_nothing(server):
         ),
     ],
 )
+@pytest.mark.sampled
 def test_each_printed_command_is_whole(files, flags):
     assert printed(files | {"requirements.txt": "flask\ntorch"}) == [f"{DEPLOY} {one}" for one in flags]
 

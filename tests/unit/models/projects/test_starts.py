@@ -179,6 +179,7 @@ def test_a_plain_project_has_no_warning(encoding):
         ({"app.py": FLASK + "if __name__ == '__main__': os.system('gunicorn app:app')"}, "__main__"),
     ],
 )
+@pytest.mark.sampled
 def test_a_difference_is_one_line_with_its_file_and_value(files, value):
     (line,) = find({"app.py": SCRIPT, **files}).warnings
     assert line.startswith(list(files)[-1])

@@ -117,6 +117,7 @@ def test_what_is_no_nodes_directory_is_refused_with_what_to_give(backup: Path, t
 
 
 @pytest.mark.parametrize("harm", ["cut", "flipped", "other", "empty", "gone"])
+@pytest.mark.sampled
 def test_a_file_that_is_none_changes_nothing(harm: str, backup: Path, tmp_path: Path) -> None:
     empty = Remains(tmp_path / "empty", 1, port=940)
     before = files_of(empty.directories[0])

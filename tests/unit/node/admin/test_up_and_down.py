@@ -57,6 +57,7 @@ def killed_at(what: int, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("identities", [0, 1, 2])
+@pytest.mark.sampled
 def test_a_cluster_that_was_half_made_is_made_again(
     identities: int, up: Callable[[], dict[str, Any]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -444,6 +445,7 @@ def test_addresses_of_other_protocols_are_added_and_kept(up: Callable[[], dict[s
         (["boat@7401"], "n2 listens for other nodes"),
     ],
 )
+@pytest.mark.sampled
 def test_an_address_that_cannot_be_served_changes_nothing(
     serve: list[str], error: str, up: Callable[[], dict[str, Any]], tmp_path: Path
 ) -> None:

@@ -88,6 +88,7 @@ def test_a_damaged_identity_is_told(tmp_path: Path, content: bytes | None, error
         load_identity(tmp_path)
 
 
+@pytest.mark.slow
 def test_one_process_runs_a_directory_and_its_death_frees_it(tmp_path: Path) -> None:
     code = (
         "import sys; from pathlib import Path; from idunno.node.directory.identity import DirectoryLock\n"

@@ -105,6 +105,7 @@ def test_the_branches_beside_a_text_are_compiled_with_the_linear_model_behind_th
 
 
 @pytest.mark.parametrize("name", ["LGBMRegressor", "XGBRegressor"])
+@pytest.mark.sampled
 def test_a_wrapped_booster_of_a_model_file_is_compiled_with_its_categories(start, deploy, name):
     from sklearn.compose import TransformedTargetRegressor
 
@@ -141,6 +142,7 @@ def test_catboost_runs_a_few_rows_on_one_thread_by_default(start, monkeypatch, c
     assert model.predict([[1.5, "a"]] * count, **keywords) == expected
 
 
+@pytest.mark.slow
 def test_only_new_versions_that_allow_it_are_compiled_in_place(start, deploy):
     def load(folder, signature=None, **settings):
         hooks.accelerator = None

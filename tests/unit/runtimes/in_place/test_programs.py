@@ -39,7 +39,6 @@ def compiled_share(programs, rounds) -> float:
     return sum(part.compiled_calls for part in parts) / sum(part.calls for part in parts)
 
 
-@pytest.mark.smoke
 def test_short_programs_cannot_tell_that_they_are_accelerated():
     assert compiled_share([(recipe, -1) for recipe in RECIPES], rounds=2) > 0.25
 

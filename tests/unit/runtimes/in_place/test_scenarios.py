@@ -113,6 +113,7 @@ def a_large_batch_has_missing_and_unknown_strings():
 
 
 @pytest.mark.parametrize("calls", SCENARIOS)
+@pytest.mark.sampled
 def test_a_program_cannot_tell_that_it_is_accelerated(calls):
     def trace():
         return [observed(lambda call=call: described(call())) for call in calls()]

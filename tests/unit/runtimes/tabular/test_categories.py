@@ -29,6 +29,7 @@ def test_an_imputer_gets_its_own_marker_for_a_missing_value(tmp_path, serve, mar
 
 
 @pytest.mark.parametrize("library", ["xgboost", "lightgbm NFC", "lightgbm NFD", "sklearn NFC", "sklearn NFD"])
+@pytest.mark.sampled
 def test_blanks_and_the_form_of_accents_do_not_make_a_new_category(tmp_path, serve, library):
     import joblib
     import lightgbm
@@ -53,6 +54,7 @@ def test_blanks_and_the_form_of_accents_do_not_make_a_new_category(tmp_path, ser
     assert not served.note
 
 
+@pytest.mark.slow
 def test_categories_behind_a_custom_step_are_respelled_or_reported(tmp_path, serve):
     import joblib
     import pandas as pd

@@ -23,7 +23,6 @@ from tests.support.samples.compiled_models import (
     training,
     with_gaps,
 )
-from tests.tiers import smoke_sample
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 
@@ -101,6 +100,7 @@ LINEAR = [
 
 
 @pytest.mark.parametrize(("name", "target", "settings"), TREES + LINEAR, ids=str)
+@pytest.mark.sampled
 def test_an_estimator_equals_its_library(deploy, name, target, settings):
     takes_missing = (name, target, settings) in TREES and not name.startswith("Gradient")
     table, values = training(target, missing=takes_missing)
@@ -110,6 +110,7 @@ def test_an_estimator_equals_its_library(deploy, name, target, settings):
     hold(deploy(model), methods(model), *tables, accepted=1 + takes_missing)
 
 
+@pytest.mark.slow
 def test_trees_that_never_saw_a_missing_value_route_it_as_their_library_does(deploy):
     table, values = training("two")
     for name in ("RandomForestClassifier", "HistGradientBoostingClassifier", "XGBClassifier", "LGBMClassifier"):
@@ -121,6 +122,7 @@ def test_trees_that_never_saw_a_missing_value_route_it_as_their_library_does(dep
 
 @pytest.mark.parametrize("name", ["XGBClassifier", "LGBMClassifier", "HistGradientBoostingClassifier"])
 @pytest.mark.parametrize("target", ["two", "three"])
+@pytest.mark.sampled
 def test_boosted_trees_with_categories(deploy, name, target):
     import pandas as pd
 
@@ -171,8 +173,9 @@ ENCODERS = [
 
 
 @pytest.mark.parametrize("last", ["LogisticRegression", "RandomForestClassifier", "XGBClassifier", "LGBMClassifier"])
-@pytest.mark.parametrize("case", smoke_sample(range(len(ENCODERS)), every=7))
-@pytest.mark.slow
+@pytest.mark.parametrize("case", range(len(ENCODERS)))
+@pytest.mark.smoke
+@pytest.mark.sampled
 def test_a_pipeline_equals_its_library(deploy, case, last):
     table, values = training("three", missing=True)
     table["d"] = table["d"].fillna(0)
@@ -221,6 +224,7 @@ def test_trees_under_a_calibrator(deploy, name, target, method, place):
     hold(deploy(model), methods(model), table, with_gaps(table, table.columns), table.assign(city="Oslo"), accepted=3)
 
 
+@pytest.mark.slow
 def test_a_calibrated_booster_with_categories(deploy):
     from sklearn.calibration import CalibratedClassifierCV
 
@@ -245,6 +249,7 @@ def test_without_the_kernel_the_library_serves_and_other_workers_still_compile(d
     assert load_model("sklearn", str(served.work / "model"), 1, served.signature).inner.predictor.fast is not None
 
 
+@pytest.mark.slow
 def test_encoded_numbers_markers_empty_columns_and_searches(deploy):
     from sklearn.compose import make_column_transformer
     from sklearn.model_selection import GridSearchCV
@@ -263,6 +268,7 @@ def test_encoded_numbers_markers_empty_columns_and_searches(deploy):
     hold(deploy(model), model.predict, *tables, accepted=2)
 
 
+@pytest.mark.slow
 def test_a_frame_with_the_types_of_the_callers_data(deploy):
     from sklearn.compose import make_column_transformer
     from sklearn.pipeline import make_pipeline
@@ -303,6 +309,7 @@ def test_a_frame_with_an_encoder_that_rejects_unknown_categories(deploy):
     assert signature.samples == {"plan": min(table.plan.dropna()), "paid": False}
 
 
+@pytest.mark.slow
 def test_many_blocks_of_rows_and_another_method(deploy):
     table, values = training("three")
     model = pipeline([make("StandardScaler")], [make("OneHotEncoder")], make("LinearSVC")).fit(table, values)
@@ -356,6 +363,7 @@ def test_files_of_boosters_mlserver_and_mlflow(tmp_path, serve):
         hold(serve(path), mlflow.pyfunc.load_model(path).predict, rows)
 
 
+@pytest.mark.slow
 def test_the_library_runs_what_is_not_listed_and_the_signature_says_why(deploy):
     from sklearn.pipeline import make_pipeline
 
@@ -384,6 +392,7 @@ def test_nothing_is_compiled_after_a_crash_or_against_the_stored_signature(deplo
     assert load_model("sklearn", folder, 1, of_a_release).inner.predictor.fast is not None
 
 
+@pytest.mark.slow
 def test_a_wrong_compiler_fails_the_check(deploy, monkeypatch):
     from dataclasses import replace
 

@@ -27,6 +27,7 @@ def pipeline(branches, *steps):
 
 
 @pytest.mark.parametrize("target", ["two", "three", "value"])
+@pytest.mark.sampled
 def test_a_target_encoder(deploy, target):
     table, values = training(target, missing=True)
     last = make("LGBMRegressor" if target == "value" else "LGBMClassifier")
@@ -36,6 +37,7 @@ def test_a_target_encoder(deploy, target):
 
 @pytest.mark.parametrize("is_sparse", [False, True])
 @pytest.mark.parametrize("name", ["SelectKBest", "VarianceThreshold", "SelectFromModel", "RFE"])
+@pytest.mark.sampled
 def test_a_selector(deploy, name, is_sparse):
     table, values = training("two")
     selector = make(name, **({"estimator": make("Ridge")} if name in ("SelectFromModel", "RFE") else {}))
@@ -44,6 +46,7 @@ def test_a_selector(deploy, name, is_sparse):
 
 
 @pytest.mark.parametrize("function", [np.log1p, np.log, np.sqrt, np.square])
+@pytest.mark.sampled
 def test_a_numpy_function_is_compiled_and_its_requests_share_a_call(deploy, function):
     table, values = training("value")
     table["c"] = table.c.abs() + 1
@@ -66,6 +69,7 @@ def test_a_function_of_several_rows_is_neither_compiled_nor_shared(deploy):
 
 @pytest.mark.parametrize("api", ["predict", "decision_function", "score_samples"])
 @pytest.mark.parametrize("settings", [{}, {"max_features": 2, "contamination": 0.2}], ids=str)
+@pytest.mark.sampled
 def test_an_isolation_forest(deploy, api, settings):
     table = training("two")[0][NUMBERS]
     model = make("IsolationForest", **settings).fit(table)

@@ -72,6 +72,7 @@ def early_stopped(library, task, folder):
 
 @pytest.mark.parametrize("task", TARGETS)
 @pytest.mark.parametrize("library", ["xgboost", "lightgbm", "catboost"])
+@pytest.mark.sampled
 def test_a_booster_returns_its_own_shap_values(tmp_path, library, task):
     model, native, shap, raw = early_stopped(library, task, tmp_path)
     for path in (native, pickled(tmp_path, model)):
@@ -82,6 +83,7 @@ def test_a_booster_returns_its_own_shap_values(tmp_path, library, task):
 
 
 @pytest.mark.parametrize("task", TARGETS)
+@pytest.mark.sampled
 def test_a_linear_pipeline_names_the_features_of_its_last_step(tmp_path, task):
     from sklearn import compose, linear_model, pipeline, preprocessing
 

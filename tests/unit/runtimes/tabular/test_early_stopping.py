@@ -27,6 +27,7 @@ def assert_same(ours, theirs):
 
 @pytest.mark.parametrize("booster", ["gbtree", "dart", "gblinear"])
 @pytest.mark.parametrize("estimator", ["XGBRanker", "XGBRegressor", "XGBClassifier"])
+@pytest.mark.sampled
 def test_an_estimator_of_xgboost_stops_at_its_best_iteration(tmp_path, serve, estimator, booster):
     import xgboost
 
@@ -58,6 +59,7 @@ def test_an_estimator_of_xgboost_stops_at_its_best_iteration(tmp_path, serve, es
     ],
     ids=str,
 )
+@pytest.mark.sampled
 def test_a_booster_of_xgboost_uses_all_trees_except_in_mlserver(tmp_path, serve, parameters):
     import xgboost
 
@@ -78,6 +80,7 @@ def test_a_booster_of_xgboost_uses_all_trees_except_in_mlserver(tmp_path, serve,
     assert_same([one["predict"] for one in serve(folder)(ROWS.tolist())], regressor.predict(ROWS))
 
 
+@pytest.mark.slow
 def test_lightgbm_stops_at_its_best_iteration(tmp_path, serve):
     import lightgbm
 

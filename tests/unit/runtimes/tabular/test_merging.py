@@ -55,10 +55,12 @@ def models():
 
 
 @pytest.mark.parametrize(("merged", "model"), models())
+@pytest.mark.sampled
 def test_only_listed_classes_are_merged(merged, model):
     assert bool(row_wise.why_independent(clone(model).fit(X, Y))) is merged
 
 
+@pytest.mark.slow
 def test_every_listed_class_exists():
     import catboost
     import lightgbm

@@ -43,6 +43,7 @@ def load(folder, model, toml="", form="pickle"):
 
 @pytest.mark.parametrize("accelerate", ["true", "false"])
 @pytest.mark.parametrize(("form", "missing"), [("pickle", 0), ("file", 0), ("booster", 0), ("file", -999.9)])
+@pytest.mark.sampled
 def test_the_number_and_null_are_missing_values(tmp_path, form, missing, accelerate):
     rows = np.where(FLAGS, 1.0, missing)
     model = fitted(rows, missing=missing) if missing else fitted(sparse(rows))
@@ -67,6 +68,7 @@ def test_in_an_ensemble_only_xgboost_takes_zero_for_missing(tmp_path):
 
 @pytest.mark.parametrize("method", ["hist", "exact"])
 @pytest.mark.parametrize("table", TABLES)
+@pytest.mark.sampled
 def test_only_sparse_training_gets_a_warning(tmp_path, caplog, table, method):
     (warning,) = load(tmp_path, fitted(sparse(TABLES[table]), tree_method=method), form="file").signature.warnings
     assert "missing = 0" in warning
@@ -76,6 +78,7 @@ def test_only_sparse_training_gets_a_warning(tmp_path, caplog, table, method):
 
 
 @pytest.mark.parametrize("table", TABLES)
+@pytest.mark.sampled
 def test_some_missing_values_are_not_taken_for_a_sparse_matrix(tmp_path, table):
     random = np.random.default_rng(1)
     rows = np.column_stack([TABLES[table], random.normal(TARGET, 2), random.random(len(TARGET))])

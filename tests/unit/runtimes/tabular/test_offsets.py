@@ -57,6 +57,7 @@ def close(expected):
 @pytest.mark.parametrize("rows", [NUMBERS, MIXED], ids=["numbers", "mixed"])
 @pytest.mark.parametrize("accelerate", ["true", "false"])
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.sampled
 def test_requests_and_jobs_of_a_file_get_their_offsets(tmp_path, serve, library, accelerate, rows):
     model, raw = fitted(library, rows)
     served = serve(saved(tmp_path, model, f"{SETTING}accelerate = {accelerate}", is_native=True))
@@ -76,6 +77,7 @@ def test_requests_and_jobs_of_a_file_get_their_offsets(tmp_path, serve, library,
 
 @pytest.mark.parametrize("accelerate", ["true", "false"])
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.sampled
 def test_a_pipeline_has_its_offset_in_labels_probabilities_and_contributions(tmp_path, library, accelerate):
     from sklearn.compose import make_column_transformer
     from sklearn.pipeline import make_pipeline
@@ -114,6 +116,7 @@ def test_the_offset_may_be_a_feature_too(tmp_path, library):
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.sampled
 def test_a_model_of_counts_without_an_offset_gets_a_warning(tmp_path, library):
     counts, classes = (fitted(library, NUMBERS, is_classifier=one)[0] for one in (False, True))
     (warning,) = idunno.load(saved(tmp_path, counts, "", is_native=True)).signature.warnings

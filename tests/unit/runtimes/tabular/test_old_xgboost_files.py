@@ -29,6 +29,7 @@ def load_with(request, tmp_path):
 
 
 @pytest.mark.parametrize("saver", [{"_estimator_type": "regressor"}, {"type": "XGBRanker"}])
+@pytest.mark.sampled
 def test_the_recorded_missing_value_applies(load_with, saver):
     from xgboost import XGBRegressor
 
@@ -37,6 +38,7 @@ def test_the_recorded_missing_value_applies(load_with, saver):
 
 
 @pytest.mark.parametrize("classes", [[1, 2, 3], ["no", "yes"]])
+@pytest.mark.sampled
 def test_a_classifier_has_its_recorded_labels(load_with, classes):
     from xgboost import XGBClassifier
 

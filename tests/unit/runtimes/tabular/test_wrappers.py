@@ -13,11 +13,11 @@ from idunno.ipc.inference import BodyRequest
 from tests.support.python_models import Process, serve  # noqa: F401
 from tests.support.samples.fitted_models import BOOSTERS, FORESTS, WRAPPERS, draw, files_of
 from tests.support.seeds import cases
-from tests.tiers import smoke_sample
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
+IN_DEFAULT_RUN = (("xgboost", "bare"), ("lightgbm", "encoded"), ("catboost", "calibrated"))
 MODELS = [
-    (estimator, wrapper)
+    pytest.param(estimator, wrapper, marks=pytest.mark.smoke if (estimator, wrapper) in IN_DEFAULT_RUN else ())
     for estimator in BOOSTERS + FORESTS
     for wrapper in WRAPPERS
     if not (wrapper == "file" and estimator not in ("xgboost", "lightgbm", "catboost"))
@@ -47,7 +47,7 @@ def request(served, content, kind):
 
 
 @pytest.mark.parametrize("seed", cases([0], range(1, 10)))
-@pytest.mark.parametrize(("estimator", "wrapper"), smoke_sample(MODELS, every=13))
+@pytest.mark.parametrize(("estimator", "wrapper"), MODELS)
 def test_a_model_gives_its_librarys_outputs(tmp_path, serve, estimator, wrapper, seed):
     case = draw(tmp_path, estimator, wrapper, seed)
     served, table = serve(case.path), case.table[:60]

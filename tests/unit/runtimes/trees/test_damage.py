@@ -56,6 +56,7 @@ def damaged_array(random, array):
     return array
 
 
+@pytest.mark.slow
 def test_damaged_trees():
     def make():
         ensemble = small(random)
@@ -121,6 +122,7 @@ def training():
     ],
     ids=["dart", "vector leaves"],
 )
+@pytest.mark.sampled
 def test_damaged_xgboost_models(settings):
     from xgboost import XGBClassifier
 
@@ -143,6 +145,7 @@ def test_a_lightgbm_bitset_is_not_expanded_for_several_splits():
         lightgbm.read(model("0 0"))
 
 
+@pytest.mark.slow
 def test_damaged_lightgbm_models():
     from lightgbm import LGBMRegressor
 
@@ -156,6 +159,7 @@ def test_damaged_lightgbm_models():
 
 
 @pytest.mark.parametrize("policy", ["SymmetricTree", "Depthwise"])
+@pytest.mark.sampled
 def test_damaged_catboost_models(tmp_path, policy):
     from catboost import CatBoostClassifier
 

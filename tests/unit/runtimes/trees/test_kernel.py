@@ -18,6 +18,7 @@ from tests.unit.runtimes.trees.generated import assert_same_bits, case, expected
 
 
 @pytest.mark.parametrize("seed", seeds(320))
+@pytest.mark.sampled
 def test_scores_do_not_depend_on_variant_batch_or_place(seed):
     ensemble, rows = case(seed)
     layout, expected = lay_out(ensemble), expected_scores(ensemble, rows)
@@ -31,6 +32,7 @@ def test_scores_do_not_depend_on_variant_batch_or_place(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.sampled
 def test_a_matrix_may_have_any_type_and_strides(seed):
     ensemble, rows = case(seed)
     unaligned = np.zeros(rows.nbytes + 1, np.uint8)[1:].view(float).reshape(rows.shape)
@@ -59,6 +61,7 @@ def test_a_matrix_of_another_width_is_refused():
 
 
 @pytest.mark.parametrize("shape", ["deep", "widest swept", "widest symmetric", "too wide to sweep"])
+@pytest.mark.sampled
 def test_trees_of_any_depth_and_width(shape):
     random = np.random.default_rng(0)
     thresholds = random.normal(size=(40, 50))

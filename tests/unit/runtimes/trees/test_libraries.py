@@ -171,6 +171,7 @@ def compiled_of(model, methods):
 
 @pytest.mark.parametrize("round_", seeds(10))
 @pytest.mark.parametrize(("name", "target", "settings"), CASES, ids=str)
+@pytest.mark.sampled
 def test_a_model_equals_its_library(monkeypatch, name, target, settings, round_):
     random = np.random.default_rng([round_, *f"{name}{target}{settings}".encode()])
     model, training = fitted(name, target, settings, random)

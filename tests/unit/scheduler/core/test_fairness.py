@@ -99,6 +99,7 @@ def test_rates_follow_the_weights() -> None:
     assert bench.spread(30, 50) <= 0.10
 
 
+@pytest.mark.slow
 def test_fairness_by_tasks_would_be_caught() -> None:
     bench = Bench({"cheap": 1_000, "dear": 50_000}, 4, {"cheap": 250, "dear": 5})
     bench.run(120)

@@ -20,6 +20,7 @@ from tests.unit.scheduler.worlds import changes, minutes, slow, turns, worst_spr
 
 
 @pytest.mark.parametrize("seed", seeds(20))
+@pytest.mark.sampled
 def test_models_that_fit_have_equal_rates_whatever_their_queries_cost_and_whatever_comes_and_dies(seed: int) -> None:
     assert changes(seed) == []
 
@@ -43,6 +44,7 @@ def test_two_models_that_load_slowly_have_equal_rates_over_thirty_times_their_lo
 
 
 @pytest.mark.parametrize("seed", seeds(40))
+@pytest.mark.sampled
 def test_every_query_is_answered_once_whatever_comes_and_dies(seed: int) -> None:
     rng = random.Random(seed)
     world = Sharing(some_models(rng, 6))
@@ -74,6 +76,7 @@ def test_a_model_that_loses_what_it_is_owed_while_it_waits_is_noticed(monkeypatc
     assert any(" gets " in one for one in complaints_of_some())
 
 
+@pytest.mark.slow
 def test_workers_that_change_models_all_the_time_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model_turns, "residency_ms", lambda load_ms: 0)
     monkeypatch.setattr(model_turns, "lead_max_ms", lambda *_: 0.0)
@@ -139,6 +142,7 @@ def test_a_small_job_does_not_wait_until_a_busy_worker_asks_for_more() -> None:
     assert ("short", 0) in world.dispatch.leases
 
 
+@pytest.mark.slow
 def test_a_gap_between_two_jobs_of_a_client_is_too_short_to_load_another_model() -> None:
     world = Sharing({name: Model(name, load_ms=200) for name in "ab"})
     workers = [world.add_worker(f"n{number}", 110 * MB) for number in range(2)]
@@ -167,6 +171,7 @@ def test_five_models_take_turns_where_there_is_room_for_one() -> None:
     assert min(rates.values()) > 0.9 * max(rates.values())
 
 
+@pytest.mark.slow
 def test_weights_hold_over_every_minute_of_turns_and_the_turns_are_reported() -> None:
     world = Sharing({"a": Model("a", 1.0, load_ms=900, weight=3.0), "b": Model("b", 4.0, load_ms=400)})
     world.add_worker("n", 110 * MB)
@@ -205,6 +210,7 @@ def test_a_task_that_failed_goes_to_a_busy_worker_that_has_not_loaded_its_model(
 
 
 @pytest.mark.parametrize("memory", [1_000, 110])
+@pytest.mark.sampled
 def test_a_model_with_cheap_queries_waits_seconds_for_its_next_task_beside_an_expensive_one(memory: int) -> None:
     world = Sharing({"cheap": Model("cheap", query_ms=0.01), "dear": Model("dear", query_ms=10.0)})
     for number in range(2):

@@ -20,6 +20,7 @@ def world_of(count: int, slots: int, memory: int, *models: Asked) -> Asking:
 
 
 @pytest.mark.parametrize("seed", [*seeds(40), 128])  # the last one: a model lost memory, and then cores
+@pytest.mark.sampled
 def test_load_that_changes_is_answered_and_nothing_goes_to_and_fro(seed: int) -> None:
     assert complaints(seed) == []
 
@@ -32,6 +33,7 @@ def test_load_that_changes_is_answered_and_nothing_goes_to_and_fro(seed: int) ->
         (placement._Plan, "_claim", lambda *_, **__: True, "more than fits"),
     ],
 )
+@pytest.mark.sampled
 def test_a_planted_mistake_is_noticed(monkeypatch, owner, name: str, mistake, noticed: str) -> None:
     monkeypatch.setattr(owner, name, mistake)
     assert any(noticed in one for seed in range(30) for one in complaints(seed))

@@ -93,6 +93,7 @@ async def test_versions_are_kept_and_found_by_number_and_time() -> None:
             await world.get("f", version=9)
 
 
+@pytest.mark.slow
 async def test_listing_where_store_and_delete() -> None:
     async with World(5) as world:
         big = content_of(9 * MB)
@@ -169,6 +170,7 @@ async def test_the_same_put_again_makes_no_second_version() -> None:
             assert (again.version, again.size, again.copies) == (1, first.size, first.copies)
 
 
+@pytest.mark.slow
 async def test_equal_blocks_are_sent_and_kept_once() -> None:
     async with World(4) as world:
         answer = await world.put(bytes(40 * MB), "zeros")

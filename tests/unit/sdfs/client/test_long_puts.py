@@ -144,6 +144,7 @@ async def test_a_program_that_forgets_a_file_it_writes_keeps_its_put_open_for_a_
             await world.client(entry=2).put(paused(forgotten), "f", own_pace=True)
 
 
+@pytest.mark.slow
 async def test_holders_that_died_meanwhile_are_replaced_before_the_commit() -> None:
     async with World(9) as world:
         entry = world.node(2)

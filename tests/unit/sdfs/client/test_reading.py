@@ -56,6 +56,7 @@ async def stored(world: World, content: bytes = CONTENT) -> tuple[list[Node], No
 
 @pytest.mark.parametrize("rotten", [1, 2, 3])
 @pytest.mark.parametrize("through", ["holder", "stranger"])
+@pytest.mark.sampled
 async def test_rotten_copies_are_passed_over_and_put_away(rotten: int, through: str) -> None:
     async with World(5) as world:
         holders, stranger = await stored(world)
@@ -91,6 +92,7 @@ def breaks(world: World, how: Callable[[Node], None], reads: int) -> None:
 
 @pytest.mark.parametrize("reads", cases([0, 4, 8], [1, 2, 3, 5, 6, 7]))
 @pytest.mark.parametrize("how", ["dies", "freezes", "fails"])
+@pytest.mark.sampled
 async def test_a_replica_lost_while_it_is_read_is_replaced_by_the_next(reads: int, how: str) -> None:
     async with World(6) as world:
         _, stranger = await stored(world)

@@ -42,6 +42,7 @@ def is_at_rest(node: Node) -> bool:
 
 @pytest.mark.parametrize("cancels", [1, 2, 3])
 @pytest.mark.parametrize("missing", [0, 1], ids=["whole", "short"])
+@pytest.mark.sampled
 async def test_a_block_that_is_given_up_at_any_moment_leaves_nothing_behind(missing: int, cancels: int) -> None:
     async with World(2) as world:
         first, second = world.nodes.values()

@@ -175,6 +175,7 @@ async def test_what_is_found_rotten_and_kept_anew_while_its_segment_is_moved_is_
 
 
 @pytest.mark.parametrize("seed", range(40))
+@pytest.mark.sampled
 def test_a_page_of_nothing_costs_what_lay_in_it(seed: int) -> None:
     rng = random.Random(seed)
     blocks = {}

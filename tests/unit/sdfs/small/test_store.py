@@ -81,6 +81,7 @@ async def test_kept_twice_is_written_once() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.virtual_time
+@pytest.mark.sampled
 async def test_what_a_crash_tore_is_not_believed_and_comes_again_with_the_log(seed: int) -> None:
     disk, all_of = ToldDisk(), contents(400, 600)
     store = await opened(disk)
@@ -138,6 +139,7 @@ async def test_a_full_disk_fills_the_queue_to_its_bound_and_no_further() -> None
 
 @pytest.mark.parametrize("slow_s", [0.03, 3.0])
 @pytest.mark.virtual_time
+@pytest.mark.sampled
 async def test_a_log_that_is_replayed_faster_than_the_disk_writes_loses_nothing(slow_s: float) -> None:
     disk, all_of = ToldDisk(), contents(2 * QUEUE_BYTES_MAX // 4096, 4096)
     store = await opened(disk)

@@ -234,6 +234,7 @@ def test_a_sync_that_fails_once_and_then_says_nothing_loses_nothing(
 
 
 @pytest.mark.parametrize("which", range(9))
+@pytest.mark.sampled
 def test_what_a_failed_sync_did_not_write_is_written_anew_before_anything_counts_as_synced(
     which: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

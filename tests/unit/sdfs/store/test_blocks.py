@@ -61,6 +61,7 @@ STEPS = 6
 
 @pytest.mark.parametrize("step", range(STEPS))
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.sampled
 async def test_power_lost_before_any_step_leaves_nothing_or_the_whole_block(step: int, seed: int) -> None:
     disk = ToldDisk()
     store = await opened(disk)

@@ -80,6 +80,7 @@ FORGED = {
 
 
 @pytest.mark.parametrize("name", FORGED)
+@pytest.mark.sampled
 async def test_a_hand_made_version_gets_nothing_of_another_image(worker: Worker, podman: FakePodman, name: str) -> None:
     version, message = FORGED[name]
     async with worker.held(VERSION) as image:

@@ -97,6 +97,7 @@ def test_rows_share_a_connection_without_nagles_delay(load):
 
 
 @pytest.mark.parametrize("threads", ["1", "3"])
+@pytest.mark.sampled
 def test_busy_connections_starve_no_other_at_a_server_with_few_threads(load, threads):
     app, answered = load(THREADS=threads).web, [0] * 24
 
@@ -158,6 +159,7 @@ def test_a_redirect_to_the_containers_own_address_leads_to_the_clients(load, con
 
 
 @pytest.mark.parametrize("raw", ["", CHUNKED, "HTTP/1.0 200 OK\r\n\r\n12"])
+@pytest.mark.sampled
 def test_a_killed_container_ends_the_runner_before_a_row_has_an_outcome(load, container, monkeypatch, raw):
     monkeypatch.setattr(pool, "CLOSED_S", 0.05)
     app = load().web
