@@ -25,9 +25,11 @@ def main() -> NoReturn:
 
         with lasting():
             from idunno.cli.common.running import run
-            from idunno.cli.root import cli
+            from idunno.cli.everyday import load_commands
 
-        status = run(sys.argv[1:], cli)
+            commands = load_commands(sys.argv[1:])
+
+        status = run(sys.argv[1:], commands)
     except KeyboardInterrupt:
         status = 130  # the same as in running.py, which may not be loaded yet
     drop_unwritten_output()

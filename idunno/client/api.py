@@ -2,7 +2,8 @@
 #
 # Rule 1: each group of methods extends Base, and no other group. Groups share functions that take
 #         a Base. Only `apply` and `export` use the whole client.
-# Rule 2: what reads projects and cluster files is imported on use. It would slow every command.
+# Rule 2: what reads models, projects, tables and cluster files is imported on use. It would slow
+#         every command.
 from __future__ import annotations
 
 import asyncio

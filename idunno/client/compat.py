@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -22,11 +22,8 @@ from idunno.features.owners.api import DEPARTURE, Departure
 from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.jobs.pipeline import Pipeline
 from idunno.models import requirements
-from idunno.models.kinds import BUILT_IN, FoundModel
-from idunno.models.kinds.files import REQUIREMENTS, made_file
 from idunno.models.requirements.install_options import OPTIONS_SINCE
 from idunno.models.requirements.lines import name_of
-from idunno.models.requirements.stored import StoredRequirements
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     CHECK_UNDEPLOY,
@@ -37,6 +34,10 @@ from idunno.scheduler.api.applications import (
 )
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty
+
+if TYPE_CHECKING:
+    from idunno.models.kinds import FoundModel
+    from idunno.models.requirements.stored import StoredRequirements
 
 ASK_S: Final = 1.0
 """`members` must stay quick without a quorum."""
@@ -113,6 +114,8 @@ def may_be_tracked(stored: StoredModel) -> bool:
 async def with_installable_lock(client: Base, found: FoundModel) -> FoundModel:
     """A worker of 0.5.0 resolves a lock again, and would store the result under the name of the
     exact environment. So its cluster gets only the versions, as from a client of 0.5.0."""
+    from idunno.models.kinds.files import REQUIREMENTS, made_file
+
     if not found.machine_version:  # then idunno has not written its requirements.txt
         return found
     stored = await asyncio.to_thread(lambda: found.run_files.requirements)
@@ -139,6 +142,8 @@ def _only_versions(stored: StoredRequirements) -> bytes:
 
 def lacks_kind(error: str, kind: str) -> str:
     """What a node's error means if the node takes a built-in kind for a missing plug-in."""
+    from idunno.models.kinds import BUILT_IN
+
     if kind not in BUILT_IN or "cannot serve models of kind" not in error:
         return ""
     return f"runs an earlier release, which lacks the kind {kind}: see `idunno docs upgrade`"

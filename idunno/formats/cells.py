@@ -43,7 +43,7 @@ def to_text(column: Any) -> Any:
     if has_text or is_text(kind) or is_number(kind) or types.is_null(kind):
         return column.cast(pa.string())
     with python_times():
-        return pa.array([_cell_text(cell) for cell in column.to_pylist()], pa.string())
+        return arrow_arrays.of_values([_cell_text(cell) for cell in column.to_pylist()], pa.string())
 
 
 def _cell_text(cell: object) -> str | None:

@@ -180,7 +180,7 @@ def arrays(form: Form, values: Values) -> Iterator[pa.Array]:
         for key, part in members.items():
             yield from arrays(part, _member(values, key))
     elif (kind := _type(form)) is None:
-        yield pa.array(map(as_text, as_list(values)), pa.string(), size=count_of(values))
+        yield arrow_arrays.of_values(list(map(as_text, as_list(values))), pa.string())
     elif isinstance(values, np.ndarray):
         flat = values.reshape(-1)
         array = arrow_arrays.of_numbers(flat.astype(np.float32) if flat.dtype == np.float16 else flat)
@@ -189,7 +189,7 @@ def arrays(form: Form, values: Values) -> Iterator[pa.Array]:
             array = pa.ListArray.from_arrays(offsets, array)
         yield array if array.type == kind else array.cast(kind)
     else:
-        yield pa.array(as_list(values), kind)
+        yield arrow_arrays.of_values(as_list(values), kind)
 
 
 def as_text(value: object) -> str | None:

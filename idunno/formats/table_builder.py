@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from idunno.formats import forms, outputs
+from idunno.formats import arrow_arrays, forms, outputs
 from idunno.formats.outputs import Form
 from idunno.formats.values import Values, count_of
 from idunno.models.columns import listed
@@ -83,9 +83,10 @@ class TableBuilder:
         if errors:
             failed = np.zeros(count, bool)
             failed[list(errors)] = True
-            places = pa.array(np.cumsum(~failed) - 1, mask=failed)
+            positions = np.where(failed, np.nan, np.cumsum(~failed) - 1)  # NaN becomes a missing value
+            places = arrow_arrays.of_numbers(positions).cast(pa.int64())
             columns = [column.take(places) for column in columns]
-            reasons = pa.array(map(errors.get, range(count)), pa.string(), size=count)
+            reasons = arrow_arrays.of_values(list(map(errors.get, range(count))), pa.string())
         columns = [*leading, *columns, *trailing, *([reasons] if self.has_error_column else [])]
         return pa.Table.from_arrays([*columns, *late], schema=self.schema)
 

@@ -29,6 +29,7 @@ COMMAND = (
     "idunno.cli.root",
     "idunno.client.api",
     "idunno.client.connection.dial",
+    "idunno.client.deploy.steps",
     "idunno.sdfs.client.file_client",
 )
 """The modules that a server imports."""

@@ -28,6 +28,7 @@ PRELOADED = (
     "idunno.cli.commands.top_loop",
     "idunno.client.api",
     "idunno.client.connection.dial",
+    "idunno.client.deploy.steps",
     "idunno.node.admin.init_and_join",
     "idunno.node.admin.restore",
     "idunno.node.admin.up_and_down",

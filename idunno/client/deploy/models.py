@@ -13,20 +13,14 @@ from idunno.base.errors import (
 from idunno.client import compat
 from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.client.deploy import removals
-from idunno.client.deploy.checking import checked_rule
-from idunno.client.deploy.request import DeployRequest, Listener, Rollout
 from idunno.client.deploy.setup_progress import reporting_setup
-from idunno.client.deploy.waiting import until_deployed
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words, owner_of
 from idunno.features.config.client import config_of
-from idunno.features.refusals.client import warn_of_changed_files
 from idunno.features.streams.api import STREAMS
 from idunno.features.volumes.client import volumes_of
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.kinds.repositories import Choices
-from idunno.models.runs.options import ProjectOptions, as_names, as_path
 from idunno.scheduler.api.applications import (
     CONFIGURE,
     PROMOTE,
@@ -183,7 +177,10 @@ class Models(Base):
 
         >>> await cluster.deploy("digits", "digits.onnx")
         """
-        from idunno.client.deploy.steps import run_deploy  # it would slow every command
+        from idunno.client.deploy.request import DeployRequest, Listener, Rollout
+        from idunno.client.deploy.steps import run_deploy
+        from idunno.models.kinds.repositories import Choices
+        from idunno.models.runs.options import ProjectOptions, as_names, as_path
 
         request = DeployRequest(
             model,
@@ -229,6 +226,8 @@ class Models(Base):
 
         >>> await cluster.restart("churn")
         """
+        from idunno.features.refusals.client import warn_of_changed_files
+
         await warn_of_changed_files(self, model, log.warning)
         return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
 
@@ -241,6 +240,9 @@ class Models(Base):
 
         >>> (await cluster.rollback("digits")).version
         """
+        from idunno.client.deploy.waiting import until_deployed
+        from idunno.features.refusals.client import warn_of_changed_files
+
         deadline = self._deadline(DEPLOY_S)
         if to is not None and to < 1:
             raise InvalidArgument(f"there is no version {to}: versions start at 1")
@@ -262,6 +264,9 @@ class Models(Base):
         >>> await cluster.deploy("digits", "digits.onnx", canary=10)
         >>> await cluster.promote("digits")
         """
+        from idunno.client.deploy.waiting import until_deployed
+        from idunno.features.refusals.client import warn_of_changed_files
+
         deadline = self._deadline(DEPLOY_S)
         owner = await owner_of(self, model)
         if percent == 100:
@@ -282,6 +287,8 @@ class Models(Base):
         >>> await cluster.deploy("digits", "digits.onnx", canary=10)
         >>> await cluster.set_rule("digits", idunno.CanaryRule(errors=0.01, latency=0.5))
         """
+        from idunno.client.deploy.checking import checked_rule
+
         request = SetCanaryRule(model, await checked_rule(self, model, rule), new_request())
         await self._change_routes(SET_RULE, request)
 

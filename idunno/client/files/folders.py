@@ -19,7 +19,6 @@ from idunno.base.os_errors import reason
 from idunno.client.connection.base import REQUEST_S, TRANSFER_S, Base
 from idunno.client.files.files import get_file, put_file
 from idunno.client.files.local_files import replacing_aside
-from idunno.client.files.local_folder import LocalFile, scan_folder
 from idunno.client.files.transfer import Progress, Tally, several, sink_into
 from idunno.sdfs.core.api import DeleteResponse, FileInfo, ListRow, PutResponse, RestoreResponse
 
@@ -91,6 +90,8 @@ class Folders(Base):
 
         >>> await cluster.put_folder("holiday", "images/holiday")
         """
+        from idunno.client.files.local_folder import LocalFile, scan_folder
+
         deadline = self._deadline(TRANSFER_S)
         found = await asyncio.to_thread(scan_folder, folder, name)
         left_out = found.unreadable

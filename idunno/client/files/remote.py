@@ -6,11 +6,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from idunno.base.errors import InvalidArgument
 from idunno.connectors.registry import connector_of
 from idunno.models.hosted.web import WEB
-from idunno.models.kinds import FoundModel
+
+if TYPE_CHECKING:
+    from idunno.models.kinds import FoundModel
 
 
 @contextmanager

@@ -4,16 +4,18 @@ from __future__ import annotations
 import io
 from collections.abc import Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import check_file_name
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.files.files import discard, put_file
 from idunno.client.files.transfer import Progress, Tally, several
-from idunno.models.kinds import FoundModel
-from idunno.models.kinds.interface import ModelFile
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, FileVersion, GetModel
+
+if TYPE_CHECKING:
+    from idunno.models.kinds import FoundModel
 
 
 def new_owner_in_words(model: str, old: str, new: str, *, is_later: bool = False) -> str:
@@ -43,6 +45,8 @@ async def put_model(
     client: Base, model: str, request: str, found: FoundModel, deadline: Deadline, progress: Progress | None
 ) -> list[FileVersion]:
     """Store all files of a model, or none."""
+    from idunno.models.kinds.interface import ModelFile
+
     tally = Tally(progress, sum(file.size for file in found.files))
     names = [check_file_name(f".idunno/models/{model}/{request}/{file.name}", system=True) for file in found.files]
 

@@ -23,7 +23,6 @@ from idunno.models import vectors
 from idunno.models.batching import Mode
 from idunno.models.hosted.devices import DeviceUse
 from idunno.models.hosted.needs import CPU
-from idunno.models.kinds.usage import EXPECT
 from idunno.models.openai import EMBEDDINGS
 from idunno.models.options import Options
 from idunno.models.signature import (
@@ -224,6 +223,8 @@ def vectors_notice(model: str, before: int, old: Signature, version: int, new: S
 
 def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
     """One-line notices for the user who has deployed a model."""
+    from idunno.models.kinds.usage import EXPECT
+
     for mismatch in signature.mismatches or ():
         yield f"warning: {model} may predict otherwise than where it was trained, because {mismatch}; {EXPECT}"
     if signature.mismatches is None and signature.kind in _KINDS_WITH_RELEASES:

@@ -7,7 +7,7 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
 from idunno.base.ids import begun_by, check_label
@@ -29,10 +29,10 @@ from idunno.features.training.api import (
 )
 from idunno.features.training.core import Lines
 from idunno.models import requirements as requirements_txt
-from idunno.models.kinds import FoundModel
-from idunno.models.kinds.files import files_in, model_file
-from idunno.models.kinds.interface import ModelFile
 from idunno.scheduler.api.calls import JOB_ID_CHARS
+
+if TYPE_CHECKING:
+    from idunno.models.kinds.interface import ModelFile
 
 PATIENCE_S: Final = 300.0
 """How long the cluster may be silent while a client follows a training."""
@@ -64,6 +64,8 @@ class Trainings(Base):
 
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
+        from idunno.models.kinds import FoundModel
+
         deadline = self._deadline(TRANSFER_S)
         check_label("model", model)
         paths = [Path(one) for one in ([data] if isinstance(data, str | os.PathLike) else data)]
@@ -145,6 +147,8 @@ class Trainings(Base):
 
 def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:
     """The files of a training, the script first. Raises InvalidArgument, OSError."""
+    from idunno.models.kinds.files import files_in, model_file
+
     if script.is_dir() or script.suffix == ".ipynb":
         raise InvalidArgument(f"{script} is not a Python script: give a .py file")
     files = [model_file(script, script.name)]

@@ -62,7 +62,7 @@ def test_a_new_descriptor_never_takes_the_place_of_a_closed_standard_one(tmp_pat
 @pytest.mark.sampled
 def test_ctrl_c_while_it_loads_tells_no_story(program: list[str], tmp_path: Path) -> None:
     """The signal comes with the import of the first module that either loads late."""
-    late = "idunno.cli.root" if program[1] == "idunno" else "idunno.node.process"
+    late = "idunno.cli.everyday" if program[1] == "idunno" else "idunno.node.process"
     (tmp_path / "sitecustomize.py").write_text(
         "import os, signal, sys\n"
         "class Interrupt:\n"

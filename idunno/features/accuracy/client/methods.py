@@ -8,7 +8,7 @@ from __future__ import annotations
 from asyncio import to_thread
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.ids import APPLICATION_PREFIX
@@ -21,15 +21,16 @@ from idunno.client.serving.signatures import stored_signature
 from idunno.features.accuracy import api
 from idunno.features.accuracy.api import Accuracy, Feedback, GetSegment, ListSegments, Segments, Track, Tracking
 from idunno.features.accuracy.client import tables
-from idunno.features.accuracy.client.matching import JobMatches, Matches, RequestMatches
 from idunno.features.accuracy.client.tables import Columns
-from idunno.features.accuracy.core.segments import entries_of, locate
 from idunno.formats.ensembles import CLASS_PARTS
 from idunno.models import options
 from idunno.models.columns import listed
 from idunno.scheduler.api.calls import GET_JOB, JOBS, OUTPUTS, GetJob, JobRequest, ListJobs, Outputs
 from idunno.wire.attempts import Attempts, may_pass
 from idunno.wire.calls import receive_all
+
+if TYPE_CHECKING:
+    from idunno.features.accuracy.client.matching import JobMatches, Matches, RequestMatches
 
 REQUEST_COLUMNS: Final = ("request", "request_id", "x-request-id")
 JOBS_NAMED: Final = 3
@@ -114,6 +115,8 @@ class Labels(Base):
     async def _match_requests(
         self, model: str, kept: Segments, columns: Columns, column: str, request: str, deadline: Deadline
     ) -> tuple[RequestMatches, str]:
+        from idunno.features.accuracy.client.matching import RequestMatches
+
         row = tables.find(columns, "row")
         labels = await to_thread(tables.labels_in, columns, [request, row or request], column)
         matches = await to_thread(
@@ -129,6 +132,8 @@ class Labels(Base):
         return matches, f"the last predictions at {listed(kept.unreachable)} may be missing" if is_partial else ""
 
     async def _look_up(self, model: str, matches: RequestMatches, names: list[str], deadline: Deadline) -> None:
+        from idunno.features.accuracy.core.segments import entries_of, locate
+
         for segment, requests in (await to_thread(lambda: locate(matches.requests(), names))).items():
             entries = await to_thread(entries_of, await self._segment(model, segment.name), requests)
             await self._learn_classes(model, matches, {entry[1] for entry in entries}, deadline)
@@ -168,6 +173,8 @@ class Labels(Base):
         job: str | HasId,
         deadline: Deadline,
     ) -> tuple[str, JobMatches]:
+        from idunno.features.accuracy.client.matching import JobMatches
+
         found, kept = await self._job_with_keys(model, segments, id_of(job), columns, column, keys, deadline)
         info, version = found.job, found.model_version
         if not version and found.application is None:

@@ -16,7 +16,6 @@ from typing import Any, Final, TypeAlias
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.tables import EXACT_MAX, cells_of, table_of
 from idunno.formats.detection import kind_of_name
-from idunno.inputs.common.column_matching import find_column
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.results import Block
@@ -94,6 +93,8 @@ def _of_file(path: str) -> Columns:
 
 def find(columns: Columns, name: str) -> str | None:
     """The column with this name, in any case; None if there is none."""
+    from idunno.inputs.common.column_matching import find_column
+
     try:
         return list(columns)[find_column(list(columns), name)]
     except InvalidArgument:

@@ -17,16 +17,13 @@ from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
 from idunno.features.config import api
 from idunno.features.config.api import ConfigInfo
 from idunno.features.config.client import config_of
-from idunno.features.config.client.sources import config_info
 from idunno.features.config.core import CONFIG
-from idunno.features.refusals.client import warn_of_changed_files
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, entries, normal_host, size_bytes
 from idunno.models.hosted.variables import check_name, checked_variables
 from idunno.models.hosted.volumes import normal_path
-from idunno.models.runs.options import as_names
 from idunno.scheduler.api.calls import ByModel
 
 
@@ -38,6 +35,8 @@ class Configs(Base):
 
         >>> {one.key: one.value for one in (await cluster.config("digits")).settings}
         """
+        from idunno.features.config.client.sources import config_info
+
         info = await config_info(self, model)
         if not info.owner:
             raise NotFound(f"there is no model {model[:80]!r}, and that name has no settings: see `idunno owner ls`")
@@ -85,6 +84,8 @@ class Configs(Base):
         >>> await cluster.set_config("digits", memory="2GB")
         >>> await cluster.set_config("digits", unset=["memory"])
         """
+        from idunno.models.runs.options import as_names
+
         variables, names = checked_variables(env or {}), set(map(check_name, as_names(secrets)))
         in_file = await asyncio.to_thread(read_env_file, Path(env_file)) if env_file else {}
         values = {name: value for name, value in in_file.items() if name not in variables and name not in names}
@@ -110,6 +111,9 @@ class Configs(Base):
 
 async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[str], None] | None) -> ConfigInfo:
     """Store the change, and wait for the processes. Raises as `set_config` does."""
+    from idunno.features.config.client.sources import config_info
+    from idunno.features.refusals.client import warn_of_changed_files
+
     model = check_label("model", change.model)
     _check_types(change.given)
     await client._check_upgraded(CONFIG_SINCE, "a setting of a name")

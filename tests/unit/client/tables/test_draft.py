@@ -88,6 +88,8 @@ def test_arrays_from_buffers_are_those_that_pyarrow_makes(dtype):
 def test_writing_a_table_does_not_import_pandas():
     scores = of_arrays(label=np.array([1, 0]), scores=np.array([[0.1, np.nan], [0.5, 0.5]]))
     blocks = [scores, replace(scores, kept=kept(True, id=["a", ""], number=["1.5", "-2"]))]
+    blocks += [of_json({"label": "é", "n": 1, "score": 0.5, "ok": True}, {"label": None}), of_json(1, "mixed")]
+    blocks += [replace(scores, count=3, errors={1: "bad"})]
     script = """
 import io, sys
 from idunno.client.tables.result_table import ResultTable
@@ -100,4 +102,24 @@ for block in results.blocks(io.BytesIO(sys.stdin.buffer.read())):
         print("pandas" in sys.modules)
 """
     content = results.MAGIC + b"".join(map(results.encode, blocks))
-    assert subprocess.check_output([sys.executable, "-c", script], input=content).split() == [b"False"] * 4
+    assert subprocess.check_output([sys.executable, "-c", script], input=content).split() == [b"False"] * 10
+
+
+@pytest.mark.parametrize(
+    ("values", "kind"),
+    [
+        (["a", "", "bc"], pa.string()),
+        (["é", None, "\0😀"], pa.string()),
+        ([], pa.string()),
+        ([2**63 - 1, None, -1], pa.int64()),
+        ([float("nan"), None, -0.0], pa.float64()),
+        ([1, 0.5], pa.float64()),
+        ([True, None, False] * 3, pa.bool_()),
+        ([[1], None], pa.list_(pa.int64())),
+    ],
+)
+def test_an_array_that_is_made_without_pandas_is_the_same(values, kind, monkeypatch):
+    monkeypatch.setattr(arrow_arrays, "_would_import_pandas", lambda: True)
+    made = arrow_arrays.of_values(values, kind)
+    made.validate(full=True)
+    assert (made.type, repr(made.to_pylist())) == (kind, repr(pa.array(values, kind).to_pylist()))
