@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import FunctionType, ModuleType
 from typing import Any, Final, Protocol, TypeAlias
 
 from idunno.runner.patching.checking import check
+from idunno.sandbox.child.after_import import after_import
 
 Method: TypeAlias = Callable[..., Any]
 METHODS: Final = ("predict", "predict_proba", "decision_function", "score_samples", "inplace_predict", "transform")
@@ -32,6 +31,8 @@ class Handler(Protocol):
 
     def call(self, library: Method, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any: ...
 
+    def unaccelerated(self, function: Method, *arguments: Any) -> Any: ...
+
     def on_change(self, changed: Any) -> None: ...
 
 
@@ -42,33 +43,17 @@ _wrapped: set[type] = set()
 
 def install() -> None:
     """Call it before a model is loaded, since code may keep a bound method."""
-    if _FINDER not in sys.meta_path:
-        sys.meta_path.insert(sys.meta_path.index(PathFinder), _FINDER)
-    for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] in LIBRARIES and module is not None:
-            _wrap_classes(module)
+    after_import({f"{library}.*": _wrap_classes for library in LIBRARIES})
 
 
 def bypassed() -> AbstractContextManager[object]:
-    """Within it, this thread's calls go to the library."""
+    """Within it, this thread's calls go to the library, for a comparison."""
     return nullcontext() if accelerator is None else check()
 
 
-class _Loader(SourceFileLoader):
-    def exec_module(self, module: ModuleType) -> None:
-        super().exec_module(module)
-        _wrap_classes(module)
-
-
-class _Finder:
-    def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path, target) if name.partition(".")[0] in LIBRARIES else None
-        if spec is not None and type(spec.loader) is SourceFileLoader:
-            spec.loader = _Loader(name, spec.loader.path)
-        return spec
-
-
-_FINDER: Final = _Finder()
+def unaccelerated(function: Method, *arguments: Any) -> Any:
+    """Call a function as `accelerate = false` would."""
+    return function(*arguments) if accelerator is None else accelerator.unaccelerated(function, *arguments)
 
 
 def _wrap_classes(module: ModuleType) -> None:

@@ -23,10 +23,12 @@ from idunno.runner.adapters.built_in import extended
 from idunno.runner.adapters.signature import signature_for
 from idunno.runner.interface.signature import metadata_files
 from idunno.runner.patching import hooks
-from idunno.runtimes.compiled.guard import Arrays, Guard, difference
+from idunno.runtimes.compiled.faster import Faster, Path
+from idunno.runtimes.compiled.guard import Arrays, Guard, difference, have_same_bits
 from idunno.runtimes.compiled.inputs import Inputs, Layout, Types
 from idunno.runtimes.compiled.model import CompiledModel, steps_to_compile, take
 from idunno.runtimes.compiled.parts import Unsupported
+from idunno.runtimes.compiled.race import Stopwatch
 from idunno.runtimes.tabular.predictor import TablePredictor
 from idunno.runtimes.trees import library
 from idunno.runtimes.trees.ensemble import UnusableTrees
@@ -81,25 +83,25 @@ class _Forms:
         self._boosters = {} if table is None else table.boosters
         self._offset = None if table is None else table.offset
         self.layout = Layout(specs, None if table is None else table.restore)
-        self._guards: dict[Types | None, Guard | None] = {None: None}
+        self._paths: dict[Types | None, Path | None] = {None: None}
 
     def __call__(self, arrays: Arrays) -> Any:
         types = self.layout.types_of(arrays[self.layout.input])
-        if types not in self._guards and len(self._guards) <= FORMS_MAX:
+        if types not in self._paths and len(self._paths) <= FORMS_MAX:
             self._try_adding(types)
-        guard = self._guards.get(types)
-        outputs = None if guard is None else guard(arrays)
+        path = self._paths.get(types)
+        outputs = None if path is None else path(arrays)
         return outputs if outputs is None else outputs.get("", outputs)
 
     def _try_adding(self, types: Types | None) -> None:
         with _COMPILING:
-            if types is None or types in self._guards:  # another thread was first
+            if types is None or types in self._paths:  # another thread was first
                 return
             try:
                 self.add(types)
             except Unsupported as error:
                 print(f"the library gets rows of {', '.join(sorted(set(map(str, types))))}: {error}", file=sys.stderr)  # noqa: T201
-                self._guards[types] = None
+                self._paths[types] = None
 
     def add(self, types: Types) -> str:
         """Compile and check. Returns the signature's `execution`. Raises Unsupported and
@@ -108,17 +110,21 @@ class _Forms:
             compiled = CompiledModel(
                 self._steps, self._methods, Inputs(self.layout, types), self._boosters, self._offset
             )
-            probes = compiled.probes()
+            probes, stopwatch = compiled.probes(), Stopwatch()
             try:
-                expected = self._library(probes)
+                expected = self._expected(probes)
             except Exception as error:
                 traceback.print_exception(error)
                 raise Unsupported(f"the library rejects the rows of the check with {type(error).__name__}") from error
             compiled.shapes = {name: (-1, *one.shape[1:]) for name, one in expected.items()}
-            for rows in (slice(None), *(slice(at, at + 1) for at in range(4))):
-                if why := difference(compiled(take(probes, rows)) or {}, take(expected, rows)):
-                    raise Unsupported(f"its compiled form failed the check: {why}")
-        self._guards[types] = Guard(compiled, self._library, self._on_difference)
+            library_s = stopwatch.lap_s()
+            found = compiled(probes) or {}
+            speedup = library_s / stopwatch.lap_s()
+            _require_equal(found, expected)
+            for row in (slice(at, at + 1) for at in range(4)):
+                _require_equal(compiled(take(probes, row)) or {}, take(expected, row))
+        guard = Guard(compiled, self._expected, self._on_difference)
+        self._paths[types] = Faster(guard, self._library, speedup) if have_same_bits(found, expected) else guard
         how = f"{COMPILED}, on the tree kernel" if compiled.has_trees else COMPILED
         return f"{how}: it equals its library on {len(probes[self.layout.input])} rows made to test it"
 
@@ -126,10 +132,18 @@ class _Forms:
         hooks.accelerator = None  # its forms may have the same fault
         self._on_mismatch()
 
-    def _library(self, arrays: Arrays) -> Arrays:
+    def _expected(self, arrays: Arrays) -> Arrays:
         with hooks.bypassed():
-            result = self._predictor.predict(batch_of(self._predictor.form, self._specs, arrays))
+            return self._library(arrays)
+
+    def _library(self, arrays: Arrays) -> Arrays:
+        result = hooks.unaccelerated(self._predictor.predict, batch_of(self._predictor.form, self._specs, arrays))
         return {name: np.asarray(one) for name, one in (result if isinstance(result, dict) else {"": result}).items()}
+
+
+def _require_equal(found: Arrays, expected: Arrays) -> None:
+    if why := difference(found, expected):
+        raise Unsupported(f"its compiled form failed the check: {why}")
 
 
 @contextmanager

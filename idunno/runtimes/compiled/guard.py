@@ -41,6 +41,11 @@ def difference(ours: Arrays, theirs: Arrays) -> str:
     return ""
 
 
+def have_same_bits(ours: Arrays, theirs: Arrays) -> bool:
+    numbers = [name for name, one in theirs.items() if one.dtype.kind == "f"]
+    return not difference(ours, theirs) and all(ours[name].tobytes() == theirs[name].tobytes() for name in numbers)
+
+
 class Sampling:
     """The schedule of the comparisons on real rows."""
 

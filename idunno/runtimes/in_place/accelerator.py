@@ -2,6 +2,7 @@
 
 Rule 1: whatever goes wrong before a form has an effect, the library gets the call. So all errors
         are the library's own, and the report has the reason.
+Rule 2: a call that is sure to go to the library reads neither its input nor the object's snapshot.
 """
 
 from __future__ import annotations
@@ -10,9 +11,7 @@ import sys
 import threading
 import time
 import weakref
-from collections import Counter
-from collections.abc import Callable, Hashable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -23,58 +22,39 @@ from idunno.runner.patching.hooks import Method
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled.estimators import LINEAR
 from idunno.runtimes.compiled.parts import Declined, Unsupported
+from idunno.runtimes.compiled.race import Race, size_class
 from idunno.runtimes.in_place import catboost_rows, programs
 from idunno.runtimes.in_place.ahead import dense_row, loaded_boosters
-from idunno.runtimes.in_place.arguments import Matrix, Rows, Table, rows_of
+from idunno.runtimes.in_place.arguments import Matrix, Rows, Table, count_of, rows_of
 from idunno.runtimes.in_place.branches import Branches
 from idunno.runtimes.in_place.forms import Form, Library, Mismatch, Postponed
+from idunno.runtimes.in_place.records import CALLS_MIN, Entry, History, Record, Route
 from idunno.runtimes.in_place.snapshot import Snapshot
-from idunno.runtimes.in_place.usage import PARTS_MAX, Usage
+from idunno.runtimes.in_place.usage import Usage, weight_of
 from idunno.runtimes.in_place.vectorizers import VECTORIZERS
 from idunno.runtimes.tabular.boosters import catboost_threads
 from idunno.runtimes.trees.ensemble import UnusableTrees
 from idunno.runtimes.trees.library import Missing
 
-WORK_S: Final = 0.03
-CALLS_MIN: Final = 3
-"""What the library must have done for an object before each compilation."""
 WAIT_S: Final = 5.0
 """For another thread's compilation, which calls of the library would starve of the GIL."""
 OBJECTS_MAX: Final = 1_024
+ENTRIES_MAX: Final = 1_024
 FORMS_MAX: Final = 64
+ROUTES_MAX: Final = 256
 """Of one object."""
-SHORT_LIVES: Final = 5
-"""So many objects of a class that ended after a few calls show that the code keeps loading it."""
+SLOWER: Final = "the library was faster for this size of batch"
 RELOADED: Final = "it is loaded or trained again for each request: do that once, at start-up"
 _NEUTRAL: Final = frozenset(("num_threads", "thread_count", "validate_features"))
 """The keyword arguments that change no value."""
-
-
-@dataclass
-class _Record:
-    """What is known about an object since it last changed."""
-
-    reference: weakref.ref[Any]
-    kind: str
-    snapshot: Snapshot | None = None
-    trees: programs.Trees = field(default_factory=dict)
-    forms: dict[Hashable, Form | str] = field(default_factory=dict)
-    """By method and kind of input: its form, or why it has none."""
-    why_off: str = ""
-    calls: int = 0
-    work_s: float = 0.0
-    """The library's time since the last compilation."""
-    call_s: float = 0.0
-    """That of its last call, which a compiled call is taken to save."""
-    debt_s: float = 0.0
-    """The time of compiling that calls have not saved yet."""
-    retry_at: int = 0
-    why_later: str = "it has not done enough work yet to repay compiling"
+_EVERY_MODEL: Final = object()
 
 
 class _Thread(threading.local):
     model: Any = None
-    """Whose method is running."""
+    """Whose method is running. Its further calls go straight to the library."""
+    weight = 0
+    """For how many calls the time of the outermost one stands."""
 
 
 class Accelerator:
@@ -85,15 +65,16 @@ class Accelerator:
         self, on_mismatch: Callable[[], None], on_parts: Callable[[list[ModelPart]], None], *, eager: bool = False
     ) -> None:
         self._on_mismatch, self._eager = on_mismatch, eager
-        self._records: dict[int, _Record] = {}
-        self._lost_s: dict[str, float] = {}
-        self._short_lives = Counter[str]()
+        self._entries: dict[tuple[Method, type], Entry] = {}
+        self._histories: dict[str, History] = {}
+        self._records: dict[int, Record] = {}
         self._thread, self.usage = _Thread(), Usage(on_parts)
 
     def read_boosters(self) -> None:
         """Read the trees of the loaded boosters for dense rows, ahead of their first call."""
         for model in loaded_boosters():
-            record = self._record(model)
+            kind = class_of(model)
+            record = self._current_record(model, self._histories.setdefault(kind, History(kind, self._eager)))
             try:
                 record.snapshot = record.snapshot or Snapshot(model)
                 with checking.check():
@@ -108,55 +89,116 @@ class Accelerator:
             if record.snapshot is not None and id(changed) in record.snapshot.ids:
                 self._drop(key)
 
-    def call(self, library: Method, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
-        model, thread = arguments[0], self._thread
-        outer, is_plain = thread.model, len(arguments) == 2 and keywords.keys() <= _NEUTRAL
-        is_internal = outer is model or (outer is not None and not is_plain)  # as a forest calls its trees
-        if is_internal or checking.thread == threading.get_ident():
-            return library(*arguments, **keywords)
-        part = self.usage.part(f"{type(model).__name__}.{library.__name__}")
-        thread.model, began_s = model, self.usage.clock_s()
+    def unaccelerated(self, function: Method, *arguments: Any) -> Any:
+        """Call a function. The library runs all that it calls in this thread."""
+        thread = self._thread
+        outer, thread.model = thread.model, _EVERY_MODEL
         try:
-            if is_plain:
-                return self._run(part, library, model, arguments[1], keywords)
-            part.why_not = "it is called with other arguments than its input"
-            return library(*arguments, **keywords)
+            return function(*arguments)
         finally:
             thread.model = outer
-            self.usage.count(part, began_s)
 
-    def _run(self, part: ModelPart, library: Method, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
-        record = self._record(model)
+    def call(self, library: Method, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
+        model, thread = arguments[0], self._thread
+        outer = thread.model
+        if outer is model or outer is _EVERY_MODEL or (checking.thread and checking.thread == threading.get_ident()):
+            return library(*arguments, **keywords)
+        is_plain = len(arguments) == 2 and (not keywords or _NEUTRAL.issuperset(keywords))
+        if outer is not None and not is_plain:  # as a forest calls its trees
+            return library(*arguments, **keywords)
+        entry = self._entries.get((library, type(model))) or self._new_entry(library, model)
+        part = entry.part
+        part.calls += 1
+        if outer is None:
+            thread.weight = weight_of(part)
+        thread.model, weight = model, thread.weight
+        began_s = self.usage.clock_s() if weight else 0.0
         try:
-            form, rows = self._form(record, library, model, given, keywords)
+            if not is_plain:
+                part.why_not = "it is called with other arguments than its input"
+                return library(*arguments, **keywords)
+            if entry.is_supported:
+                return self._run(entry, model, arguments[1], keywords)
+            part.why_not = "it has no compiled form of its own"
+            return _by_library(entry, model, arguments[1], keywords)
+        finally:
+            thread.model = outer
+            if weight:
+                self.usage.add_time(part, began_s, weight)
+
+    def _new_entry(self, library: Method, model: Any) -> Entry:
+        kind, method = class_of(model), library.__name__
+        history, is_supported = History(kind, self._eager), _is_supported(kind, method)
+        if is_supported:
+            history = self._histories.setdefault(kind, history)
+        part = self.usage.part(f"{type(model).__name__}.{method}")
+        entry = Entry(library, part, history, is_supported, library.__module__.startswith("catboost."))
+        if len(self._entries) >= ENTRIES_MAX:  # the code keeps defining classes
+            self._entries.clear()
+        self._entries[library, type(model)] = entry
+        return entry
+
+    def _run(self, entry: Entry, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
+        """Choose the path of a call that may have a form."""
+        record = self._records.get(id(model))
+        if record is None:
+            if entry.history.skips_unknown():
+                entry.part.why_not = RELOADED
+                return _by_library(entry, model, given, keywords)
+            record = self._new_record(model, entry.history)
+        if not record.forms and not record.may_compile():
+            is_reloaded = record.calls < CALLS_MIN and record.history.is_reloaded
+            entry.part.why_not = record.why_off or (RELOADED if is_reloaded else record.why_later)
+            return _without_form(entry, record, model, given, keywords)
+        count = count_of(given)
+        key = entry.library, type(given), size_class(count)
+        route = record.routes.get(key) or _new_route(record, key)
+        if (race := route.race) is None:
+            if record.work_s < route.retry_s:
+                return _without_form(entry, record, model, given, keywords)
+        elif race.is_due():
+            with race.trial(count) as by_library:
+                if by_library:
+                    return self.unaccelerated(_by_library, entry, model, given, keywords)
+                return self._try_form(entry, route, model, given, keywords)
+        elif race.library_wins:
+            entry.part.why_not = route.why_not or SLOWER
+            return _by_library(entry, model, given, keywords)
+        return self._try_form(entry, route, model, given, keywords)
+
+    def _try_form(self, entry: Entry, route: Route, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
+        """The compiled path, which may still end in the library."""
+        record, part = self._current_record(model, entry.history), entry.part
+        try:
+            form, rows = self._form(record, entry.library, model, given, keywords)
+            race = route.race = route.race or Race(rows.count, form.speedup)
             prepared = form.prepare(model, rows)
         except Exception as error:  # noqa: BLE001 - rule 1
-            is_reloaded = record.calls < CALLS_MIN and self._short_lives[record.kind] >= SHORT_LIVES
-            part.why_not = RELOADED if is_reloaded else _reason(error)
-            if isinstance(error, Mismatch) and self._record(model) is record:  # else another thread has changed it
+            part.why_not = route.why_not = _reason(error)
+            record.postpone(route)
+            # With another record, another thread has changed the object.
+            if isinstance(error, Mismatch) and self._current_record(model, entry.history) is record:
                 record.why_off = str(error)
                 self.usage.report_soon()
                 self._on_mismatch()
         else:
-            part.how, record.debt_s = form.how, record.debt_s - record.call_s
+            part.how, route.why_not = form.how, ""
             part.compiled_calls += 1
+            record.repay(race)
             return form.finish(prepared, rows)
-        if library.__module__.startswith("catboost."):
-            keywords = {**catboost_threads(given), **keywords}
-        began_s = time.perf_counter()
-        record.calls += 1
-        result = library(model, given, **keywords)
-        record.call_s = time.perf_counter() - began_s
-        record.work_s += record.call_s
-        return result
+        return _without_form(entry, record, model, given, keywords)
 
-    def _record(self, model: Any) -> _Record:
-        key, kind = id(model), class_of(model)
-        if (record := self._records.get(key)) is not None:
-            if record.kind == kind and (record.snapshot is None or record.snapshot.is_current(model)):
+    def _current_record(self, model: Any, history: History) -> Record:
+        """A new one if the object has changed."""
+        if (record := self._records.get(key := id(model))) is not None:
+            if record.history is history and (record.snapshot is None or record.snapshot.is_current(model)):
                 return record
             self._drop(key)
-        record = _Record(weakref.ref(model, lambda _: self._drop(key)), kind)
+        return self._new_record(model, history)
+
+    def _new_record(self, model: Any, history: History) -> Record:
+        key = id(model)
+        record = Record(weakref.ref(model, lambda _: self._drop(key)), history)
         if len(self._records) < OBJECTS_MAX:
             return self._records.setdefault(key, record)
         record.why_off = f"more than {OBJECTS_MAX:,} estimators are in use"
@@ -164,43 +206,35 @@ class Accelerator:
 
     def _drop(self, key: int) -> None:
         if (record := self._records.pop(key, None)) is not None:
-            if record.debt_s > 0:
-                self._lost_s[record.kind] = self._lost_s.get(record.kind, 0.0) + record.debt_s
-            if len(self._short_lives) < PARTS_MAX:
-                self._short_lives[record.kind] += record.calls <= CALLS_MIN and not record.forms
+            record.history.on_end(record)
 
     def _form(
-        self, record: _Record, library: Method, model: Any, given: Any, keywords: Mapping[str, Any]
+        self, record: Record, library: Method, model: Any, given: Any, keywords: Mapping[str, Any]
     ) -> tuple[Form, Rows]:
         """Raises Unsupported."""
-        if record.why_off or not _is_supported(record.kind, library.__name__):
-            raise Unsupported(record.why_off or "it has no compiled form of its own")
-        has_earned = record.calls >= CALLS_MIN and record.work_s >= WORK_S + self._lost_s.get(record.kind, 0.0)
-        is_due = (has_earned or self._eager) and record.calls >= record.retry_at
-        if not (is_due or any(isinstance(one, Form) for one in record.forms.values())):
-            raise Unsupported(record.why_later)
+        if record.why_off:
+            raise Unsupported(record.why_off)
         rows, sklearn = rows_of(given), sys.modules.get("sklearn")
         key = library, rows.kind, *keywords.items(), *(sklearn.get_config().values() if sklearn else ())
         if (found := record.forms.get(key)) is None and len(record.forms) >= FORMS_MAX:
             raise Unsupported("it got too many kinds of input")
-        if found is None and is_due and checking.LOCK.acquire(timeout=WAIT_S):
+        if found is None and record.may_compile() and checking.LOCK.acquire(timeout=WAIT_S):
             try:
                 if (found := record.forms.get(key)) is None:
                     found = record.forms[key] = self._compile(record, partial(library, **keywords), model, rows)
             finally:
                 checking.LOCK.release()
-            found = found if self._record(model) is record else "it changed while it was compiled"
-        if isinstance(found, str) and all(isinstance(one, str) for one in record.forms.values()):
-            record.work_s, record.why_later = 0.0, found  # reading each input would only slow the library's calls
+            if self._current_record(model, record.history) is not record:
+                raise Unsupported("it changed while it was compiled")
         if not isinstance(found, Form):
             raise Unsupported(found or record.why_later)
         return found, rows
 
-    def _compile(self, record: _Record, library: partial[Any], model: Any, rows: Rows) -> Form | str:
+    def _compile(self, record: Record, library: partial[Any], model: Any, rows: Rows) -> Form | str:
         """The form, or why there is none. Raises Postponed."""
         began_s, copies = time.thread_time(), len(record.trees)
         try:
-            record.snapshot = record.snapshot or Snapshot(model, ["coef_"] if record.kind in LINEAR else ())
+            record.snapshot = record.snapshot or Snapshot(model, ["coef_"] if record.history.kind in LINEAR else ())
             with checking.check():
                 return _form_of(library, library.func.__name__, model, rows, record.trees)
         except Postponed as error:
@@ -212,9 +246,30 @@ class Accelerator:
             if len(record.trees) > copies:
                 give_back_free_memory()
             took_s = time.thread_time() - began_s
-            record.work_s, record.debt_s = 0.0, record.debt_s + took_s
+            record.compiled_at_s, record.debt_s = record.work_s, record.debt_s + took_s
             self.usage.exclude(took_s)
             self.usage.report_soon()
+
+
+def _new_route(record: Record, key: object) -> Route:
+    if len(record.routes) >= ROUTES_MAX:
+        record.routes.clear()
+    return record.routes.setdefault(key, Route())
+
+
+def _by_library(entry: Entry, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
+    if entry.is_catboost:
+        keywords = {**catboost_threads(given), **keywords}
+    return entry.library(model, given, **keywords)
+
+
+def _without_form(entry: Entry, record: Record, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
+    """Call the library, and count that towards the object's next compilation."""
+    began_s = time.perf_counter()
+    record.calls += 1
+    result = _by_library(entry, model, given, keywords)
+    record.work_s += time.perf_counter() - began_s
+    return result
 
 
 def _is_supported(kind: str, method: str) -> bool:

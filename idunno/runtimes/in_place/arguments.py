@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import numpy as np
@@ -167,6 +167,26 @@ def _code(codes: Mapping[Any, float], cell: Any) -> float:
     if cell is None or type(cell) in (str, np.str_):
         return codes.get(cell, UNKNOWN)
     return math.nan if isinstance(cell, float) and cell != cell else math.inf
+
+
+def count_of(given: Any) -> int:
+    """The number of rows, without reading them. It is 1 for an argument that can have no form."""
+    container: type = type(given)
+    if container is list or (container is np.ndarray and given.ndim):
+        return len(given) or 1
+    return _counter_of(container)(given) or 1
+
+
+@lru_cache(maxsize=64)
+def _counter_of(container: type) -> Callable[[Any], int]:
+    kind = f"{container.__module__.partition('.')[0]}.{container.__name__}"
+    if kind in ("pandas.DataFrame", "pandas.Series"):
+        return len
+    if kind in CSR:
+        return lambda given: given.shape[0]
+    if kind == "xgboost.DMatrix":
+        return lambda given: given.num_row()
+    return lambda given: 1
 
 
 def rows_of(given: Any) -> Rows:

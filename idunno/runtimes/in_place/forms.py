@@ -11,6 +11,7 @@ import numpy as np
 from idunno.runner.patching.checking import check, is_busy
 from idunno.runtimes.compiled.guard import Sampling
 from idunno.runtimes.compiled.parts import Declined, Unsupported
+from idunno.runtimes.compiled.race import Stopwatch
 from idunno.runtimes.in_place.arguments import Rows, rows_of
 from idunno.runtimes.in_place.programs import Program
 from idunno.runtimes.in_place.results import are_same, packer_like
@@ -43,8 +44,12 @@ class Form:
                 raise Postponed(f"the library gave a {warning.category.__name__}")
         self._pack, probes = packer_like(expected), program.probes(rows)
         with self._sampling.comparing(), check() as warned:
+            stopwatch = Stopwatch()
             theirs = library(model, probes.given)
-        is_equal = are_same(packer_like(theirs)(self._compute(probes), probes.given), theirs)
+            library_s = stopwatch.lap_s()
+        ours = self._compute(probes)
+        self.speedup = library_s / stopwatch.lap_s()
+        is_equal = are_same(packer_like(theirs)(ours, probes.given), theirs)
         with suppress(Declined, FloatingPointError):  # such rows go to the library
             is_equal &= are_same(self._result(sample), expected)
         if not is_equal or warned != self._warnings:

@@ -11,6 +11,17 @@ from idunno.models.hosted.execution import ModelPart
 
 PARTS_MAX: Final = 64
 REPORT_S: Final = 1.0
+FIRST_CALLS: Final = 256
+SHORT_S: Final = 0.001
+TIMED_ONE_IN: Final = 31
+"""Of a part's short calls after the first ones. The CPU's clock takes a system call."""
+
+
+def weight_of(part: ModelPart) -> int:
+    """For how many calls the time of the part's latest one stands. 0: it is not timed."""
+    if part.calls <= FIRST_CALLS or part.cpu_s > SHORT_S * part.calls:
+        return 1
+    return 0 if part.calls % TIMED_ONE_IN else TIMED_ONE_IN
 
 
 class _Thread(threading.local):
@@ -41,12 +52,11 @@ class Usage:
         """This thread's CPU time that has not been counted yet."""
         return time.thread_time() - self._thread.counted_s
 
-    def count(self, part: ModelPart, began_s: float) -> None:
+    def add_time(self, part: ModelPart, began_s: float, weight: int) -> None:
         """Record a call that began at this `clock_s`."""
         own_s = self.clock_s() - began_s
         self._thread.counted_s += own_s
-        part.calls += 1
-        part.cpu_s += own_s
+        part.cpu_s += weight * own_s
         if time.monotonic() >= self._report_s or part.calls.bit_count() == 1:
             self._report_s = time.monotonic() + REPORT_S
             self._on_parts(self.parts())

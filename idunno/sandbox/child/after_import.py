@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 Patch: TypeAlias = "Callable[[Any], None]"
 Patches: TypeAlias = "Mapping[str, Patch]"
-"""By the names of modules."""
+"""By the names of modules. "a.*" stands for the top-level package a, and all its modules."""
 
 _patches: Final[dict[str, list[Patch]]] = {}
 
@@ -25,14 +25,28 @@ def after_import(patches: Patches) -> None:
     if _FINDER not in sys.meta_path:
         sys.meta_path.insert(sys.meta_path.index(PathFinder), _FINDER)
     for name, patch in patches.items():
-        _patches.setdefault(name, []).append(patch)
-        if name in sys.modules:
-            patch(sys.modules[name])
+        if patch not in _patches.setdefault(name, []):
+            _patches[name].append(patch)
+        for module in _imported(name):
+            patch(module)
+
+
+def _imported(name: str) -> list[ModuleType]:
+    names = [one for one in list(sys.modules) if _pattern_of(one) == name] if name.endswith(".*") else [name]
+    return [module for module in map(sys.modules.get, names) if module is not None]
+
+
+def _pattern_of(name: str) -> str:
+    return name.partition(".")[0] + ".*"
+
+
+def _patches_of(name: str) -> list[Patch]:
+    return _patches.get(name, []) + _patches.get(_pattern_of(name), [])
 
 
 class _Finder:
     def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path, target) if name in _patches else None
+        spec = PathFinder.find_spec(name, path, target) if _patches_of(name) else None
         if spec is not None and type(spec.loader) is SourceFileLoader:
             spec.loader = _Loader(name, spec.loader.path)
         return spec
@@ -41,7 +55,7 @@ class _Finder:
 class _Loader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
-        for patch in _patches[self.name]:
+        for patch in _patches_of(self.name):
             patch(module)
 
 

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import re
 import threading
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from unittest.mock import patch
 
 import numpy as np
 import pandas as pd
 from scipy import sparse
 
 from idunno.runner.patching import hooks
+from idunno.runtimes.compiled import race
+from idunno.runtimes.in_place import records
 from idunno.runtimes.in_place.accelerator import Accelerator
 
 _thread = threading.local()
@@ -21,12 +25,14 @@ _VOLATILE = re.compile(r"0x[0-9a-f]+|\[\d\d:\d\d:\d\d\]|(Stack trace|Traceback).
 
 @contextmanager
 def accelerated() -> Iterator[Accelerator]:
-    """Compile each object at its first call. No form may be found to differ from its library."""
+    """Compile each object at its first call, whatever that costs. No form may be found to differ from
+    its library."""
     mismatches = []
     hooks.install()
     hooks.accelerator = accelerator = Accelerator(lambda: mismatches.append(True), lambda parts: None, eager=True)
     try:
-        yield accelerator
+        with patch.multiple(records, WORK_PER_LOSS=0, RETRY_S_MAX=0), patch.object(race, "FIRST_CALLS", math.inf):
+            yield accelerator
     finally:
         hooks.accelerator = None
     assert not mismatches, accelerator.usage.parts()

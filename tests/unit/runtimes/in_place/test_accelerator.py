@@ -11,8 +11,9 @@ from msgspec import structs
 from idunno.runner.load import load_model
 from idunno.runner.patching import hooks
 from idunno.runtimes.compiled import guard
-from idunno.runtimes.in_place import accelerator
-from idunno.runtimes.in_place.accelerator import CALLS_MIN, RELOADED, Accelerator
+from idunno.runtimes.in_place import accelerator, records
+from idunno.runtimes.in_place.accelerator import RELOADED, SLOWER, Accelerator
+from idunno.runtimes.in_place.records import CALLS_MIN
 from tests.support.python_models import serve  # noqa: F401
 from tests.support.samples.compiled_models import NUMBERS, WORDS, deploy, make, training  # noqa: F401
 
@@ -25,7 +26,7 @@ def start(monkeypatch):
     """Turns acceleration on, and returns the list that gets an item for each mismatch."""
     hooks.install()
     monkeypatch.setattr(hooks, "accelerator", None)
-    monkeypatch.setattr(accelerator, "WORK_S", 0)
+    monkeypatch.setattr(records, "WORK_S", 0)
 
     def started(**settings):
         mismatches = []
@@ -49,7 +50,7 @@ def tree():
 
 @pytest.mark.parametrize(("work_s", "expected"), [(0, 10 - CALLS_MIN), (3600, 0)])
 def test_an_object_is_compiled_after_enough_calls_and_work(start, monkeypatch, work_s, expected):
-    monkeypatch.setattr(accelerator, "WORK_S", work_s)
+    monkeypatch.setattr(records, "WORK_S", work_s)
     model, _ = tree(), start()
     for _ in range(10):
         model.predict(ROWS)
