@@ -1,17 +1,18 @@
 """One row to many kinds of table models, against the same model with `accelerate = false`.
 
-    python -m bench tables one_row [--only WORD ...] [--seconds 0.6] [--pairs 3] [--rows 1]
+    python -m bench tables one_row [--only WORD ...] [--seconds 1.8] [--pairs 1] [--rows 1]
 
 The models are chosen to be hard on acceleration: tiny, wide, not compiled, loaded or fitted again
-for each request, or given rows that their compiled form declines. Each is a model file, or is called
-by a model.py.
+for each request, or given rows that their compiled form declines. Each is a model file, or is
+called by a model.py.
 
 Each side is a fork of this process that loads the model as a worker does, and answers JSON requests
-with the runner's code. There is no gateway, whose time both sides would share, so a ratio is further
-from 1 than on a node. After a warm-up of WARM_UP_S, the sides take turns of 10 ms on one core. A
-pair's ratio is that of their total times, so it includes comparisons, timed rounds and any further
-compiling. The table has the median of several pairs, which start in alternating order. Responses
-must be equal. In the control both sides have `accelerate = false`, so it shows the noise.
+with the runner's code. There is no gateway, whose time both sides would share, so ratios are
+further from 1 than on a node. Both sides warm up for a second, in which the model is compiled. Then
+they take turns of 5 ms on one core. The ratio is that of their total times, so it includes
+comparisons, timed rounds and any further compiling. With several pairs, which start in alternating
+order, it is the median. Responses must be equal. In the control both sides have
+`accelerate = false`, so it shows the noise.
 
 --cpu measures CPU time instead, for a busy machine. It takes about two minutes, and needs
 scikit-learn, pandas, XGBoost, LightGBM and CatBoost.
@@ -54,8 +55,8 @@ from idunno.runner.load import load_model
 from idunno.runner.main import GC_THRESHOLD
 from idunno.runner.requests import BatchRunner
 
-WARM_UP_S = 0.15
-TURN_S = 0.01
+WARM_UP_S = 1.0
+TURN_S = 0.005
 ANSWER_S = 120
 BODIES = 16
 CONTROL = "control"
@@ -65,7 +66,9 @@ import numpy as np, pandas as pd, xgboost
 def read(): return pickle.loads(pathlib.Path(__file__).with_name("model.pkl").read_bytes())
 def array(batch): return np.array([list(row.values()) for row in batch])
 model, train = read(), np.random.default_rng(0).normal(size=(20, 4))
-def predict(batch: list[dict]): return {}
+def predict(batch: list[dict]):
+    assert all(batch), "LightGBM would print an error for the empty row of a deploy"
+    return {}
 """
 ARRAY = "model.predict(array(batch))"
 FRAME = "model.predict(pd.DataFrame(batch))"
@@ -178,11 +181,18 @@ class Side:
         self._process = multiprocessing.get_context("fork").Process(target=serve, args=arguments, daemon=True)
         self._process.start()
         end.close()
-        self._ask(WARM_UP_S)
+        self._pipe.send(WARM_UP_S)
         self.requests, self.seconds = 0, 0.0
+
+    def await_warm_up(self) -> None:
+        self._answer()
+        os.sched_setaffinity(self._process.pid or 0, [max(os.sched_getaffinity(0))])
 
     def _ask(self, seconds: float) -> Any:
         self._pipe.send(seconds)
+        return self._answer()
+
+    def _answer(self) -> Any:
         if not self._pipe.poll(ANSWER_S):
             raise TimeoutError("a model's process does not answer")
         return self._pipe.recv()
@@ -213,6 +223,8 @@ def measure(case: Case, root: Path, options: argparse.Namespace) -> Iterator[tup
     for pair in range(options.pairs):
         step = -1 if pair % 2 else 1
         ours, plain = [Side(kind, folder, bodies, options.cpu) for folder in folders[::step]][::step]
+        ours.await_warm_up()
+        plain.await_warm_up()
         while ours.seconds + plain.seconds < options.seconds:
             ours.take_turn()
             plain.take_turn()
@@ -223,19 +235,18 @@ def measure(case: Case, root: Path, options: argparse.Namespace) -> Iterator[tup
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", default=[""], metavar="WORD", help="the models with one in their name")
-    parser.add_argument("--seconds", type=float, default=0.6, help="of each pair's turns")
-    parser.add_argument("--pairs", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=1.8, help="of each pair's turns")
+    parser.add_argument("--pairs", type=int, default=1)
     parser.add_argument("--rows", type=int, default=1, help="in each request")
     parser.add_argument("--cpu", action="store_true")
     options = parser.parse_args()
     warnings.simplefilter("ignore")
-    os.sched_setaffinity(0, [max(os.sched_getaffinity(0))])
     for module in ("in_place.accelerator", "sklearn.load"):  # once, and not in each fork
         import_module(f"idunno.runtimes.{module}")
     chosen = [case for case in cases() if any(word in case.name for word in options.only)]
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)
-    print("| Model | idunno | `accelerate = false` | Ratio | Range |\n" + "| --- " * 5 + "|", flush=True)
+    print("| Model | idunno | `accelerate = false` | Ratio |\n" + "| --- " * 4 + "|", flush=True)
     medians = {}
     with tempfile.TemporaryDirectory() as root:
         for case in chosen:
@@ -243,8 +254,7 @@ def main() -> None:
             ours_us, plain_us = (1e6 * statistics.median(side) for side in zip(*pairs, strict=True))
             ratios = [plain_s / ours_s for ours_s, plain_s in pairs]
             medians[case.name] = statistics.median(ratios)
-            figures = f"{medians[case.name]:.2f} | {min(ratios):.2f} to {max(ratios):.2f}"
-            print(f"| {case.name} | {ours_us:,.0f} µs | {plain_us:,.0f} µs | {figures} |", flush=True)
+            print(f"| {case.name} | {ours_us:,.0f} µs | {plain_us:,.0f} µs | {medians[case.name]:.3f} |", flush=True)
     worst = min(medians, key=medians.__getitem__)
     print(f"median {statistics.median(medians.values()):.2f}, worst {medians[worst]:.2f} ({worst})")
 

@@ -10,11 +10,11 @@ import mmap
 import struct
 import zlib
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 
-from idunno.models.hosted.execution import ModelPart
+from idunno.models.hosted.execution import Hint, ModelPart
 
 _FIELDS: Final = struct.Struct("<ddd")
 """When the current request began (0: there is none), the total time of requests, and when the last
@@ -28,9 +28,12 @@ _ROUTE_CHARACTERS_MAX: Final = 120
 _OF_PATH_AT: Final = 64
 _OF_REQUESTS_AT: Final = _OF_PATH_AT + _SYMPTOM_BYTES
 _PARTS_AT: Final = _OF_REQUESTS_AT + _SYMPTOM_BYTES
-_PARTS_BYTES_MAX: Final = 32 * 1024
+_REPORT_BYTES_MAX: Final = 32 * 1024
 _TIME: Final = struct.Struct("<d")
 SIZE: Final = mmap.PAGESIZE
+_HINTS: Final = slice(SIZE - 768, SIZE)
+_PARTS: Final = slice(_PARTS_AT, _HINTS.start)
+T = TypeVar("T")
 
 
 class Symptom(msgspec.Struct, frozen=True, array_like=True):
@@ -129,21 +132,41 @@ class Activity:
         self._page[at : at + len(content)] = content
 
     def report_parts(self, parts: list[ModelPart]) -> None:
-        """Compressed, to fit and to have a checksum. What does not fit loses its cheapest parts."""
-        content = zlib.compress(text := msgspec.json.encode(parts))
-        if len(text) < _PARTS_BYTES_MAX and (end := _PARTS_AT + len(content)) <= SIZE:
-            self._page[_PARTS_AT:end] = content
-        else:
+        """What does not fit loses its cheapest parts."""
+        if not self._write_report(_PARTS, parts):
             self.report_parts(sorted(parts, key=lambda one: one.cpu_s)[1:])
 
     def parts(self) -> list[ModelPart]:
+        parts = self._read_report(_PARTS, list[ModelPart])
+        return [one for one in parts if _are_plausible(one.calls, one.compiled_calls, one.cpu_s)]
+
+    def report_hints(self, hints: list[Hint]) -> None:
+        """What does not fit loses the hints with the smallest shares."""
+        if not self._write_report(_HINTS, hints):
+            self.report_hints(sorted(hints, key=lambda one: one.share)[1:])
+
+    def hints(self) -> list[Hint]:
+        hints = self._read_report(_HINTS, list[Hint])
+        return [one for one in hints if _are_plausible(one.line, one.count, one.spent_s, one.total_s)]
+
+    def _write_report(self, place: slice, report: object) -> bool:
+        """Compressed, to fit and to have a checksum. Returns whether it fits."""
+        content = zlib.compress(text := msgspec.json.encode(report))
+        if len(text) >= _REPORT_BYTES_MAX or (end := place.start + len(content)) > place.stop:
+            return False
+        self._page[place.start : end] = content
+        return True
+
+    def _read_report(self, place: slice, kind: type[list[T]]) -> list[T]:
         """The last report. Empty if it is half written or malformed: the model can write here."""
         try:
-            text = zlib.decompressobj().decompress(self._page[_PARTS_AT:], _PARTS_BYTES_MAX)
-            parts = msgspec.json.decode(text, type=list[ModelPart])
+            return msgspec.json.decode(zlib.decompressobj().decompress(self._page[place], _REPORT_BYTES_MAX), type=kind)
         except (zlib.error, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return []
-        return [one for one in parts if all(0 <= n < 1e12 for n in (one.calls, one.compiled_calls, one.cpu_s))]
 
     def close(self) -> None:
         self._page.close()
+
+
+def _are_plausible(*figures: float) -> bool:
+    return all(0 <= one < 1e12 for one in figures)

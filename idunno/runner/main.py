@@ -90,6 +90,8 @@ from idunno.runner.batching.rejections import is_oom
 from idunno.runner.health.path import READY_S, HealthPath, Unhealthy
 from idunno.runner.health.self_test import self_test
 from idunno.runner.health.streaks import Streaks
+from idunno.runner.hints.board import BOARD
+from idunno.runner.hints.loads import watch_loads
 from idunno.runner.interface.model import CallContext, Observer
 from idunno.runner.interface.network_errors import network_hint
 from idunno.runner.interface.tracebacks import Tracebacks
@@ -347,6 +349,8 @@ def _prepare(request: Prepare | Load) -> None:
             if request.offline:
                 _go_offline(Path(request.folder))
             watch_refusals(request.folder, request.secret_values)
+            if BOARD.report is not None:
+                watch_loads(request.folder)
     import_libraries(kind(request.runtime))
 
 
@@ -513,6 +517,7 @@ def main() -> None:
         runner.streaks = Streaks(activity.report_requests)
         work.open(RequestHandler(packets, runner.model, activity, runner.observer, runner.streaks))
         runner.on_mismatch, runner.on_parts = activity.report_mismatch, activity.report_parts
+        BOARD.report = activity.report_hints
         runner.on_web_app = partial(_serve_web, work, runner, packets, activity)
         os.close(page)
     responses.write(control.encode(Ready()))

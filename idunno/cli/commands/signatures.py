@@ -27,6 +27,7 @@ from idunno.features.config.api import Setting
 from idunno.features.config.client import config_of
 from idunno.features.config.core import CONFIG
 from idunno.features.drift import cli as drift
+from idunno.features.execution import cli as hints
 from idunno.features.execution.api import ModelParts
 from idunno.features.gpus.core.findings import described
 from idunno.features.refusals.client import command_advice, sandbox_warnings
@@ -75,17 +76,19 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         by_worker = (await cluster.status()).mismatched if may_differ else {}
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
-        judged, parts = await cluster.canary(model), await parts_of(cluster, found)
+        judged = await cluster.canary(model)
         info = await cluster.model(found.model)
         app = info if found.kind == WEB else None
         container = await container_of(cluster, found.model, found.version) if app else None
         may_run_code = found.kind not in BUILT_IN or kind(found.kind).runs_code
+        parts = await parts_of(cluster, found) if found.in_place or may_run_code else ModelParts()
         fetched, fetched_json = await _fetched(cluster, found) if may_run_code else ([], {})
         warnings = await sandbox_warnings(cluster, found.model, found.version) if may_run_code else []
         why = _why_not_serving(info)
         page = [
             *_heading(found, why),
             *_page(found, mismatched, urls.shown(), parts),
+            *hints.lines(parts.hints),
             *_settings(found.model, settings),
             *_container(container),
             *fetched,
@@ -105,7 +108,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document |= fetched_json
         document |= {"one_process": app.one_process} if app else {}
         document |= {"container": _container_json(container)} if container else {}
-        document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
+        document |= {"parts": parts.parts, "parts_complete": parts.is_complete, "hints": hints.documents(parts.hints)}
         return document, "".join(f"{render.printable(line)}\n" for line in page)
 
     if (shown := work(body)) is None:

@@ -142,7 +142,7 @@ async def stored_signature(client: Base, model: str, version: int, deadline: Dea
 async def parts_of(client: Base, found: ModelSignature) -> ModelParts:
     request = ByVersion(found.model, found.version)
     try:
-        return await client._call(MODEL_PARTS, request) if found.in_place else ModelParts()
+        return await client._call(MODEL_PARTS, request)
     except Incompatible:
         return ModelParts(is_complete=False)
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
-from idunno.models.hosted.execution import merged
+from idunno.models.hosted.execution import merged, merged_hints
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.applications import ByVersion
 from idunno.wire.calls import Call, Method, Role
@@ -15,13 +15,18 @@ ASK_S: Final = 1.0
 def serve_parts(node: NodeContext) -> None:
     async def own(call: Call[ByVersion]) -> ModelParts:
         pages = (one.activity for one in node.channels if ByVersion(one.model, one.version) == call.request)
-        return ModelParts(merged(part for page in pages for part in page.parts()))
+        return _sum([ModelParts(page.parts(), hints=page.hints()) for page in pages], is_complete=True)
 
     async def of_all(call: Call[ByVersion]) -> ModelParts:
         record = node.machine.registry.version(call.request.model, call.request.version)
         nodes = [worker.node for worker in record.workers] if record else []
         sent, errors = await node.call_all(nodes, OWN_PARTS, call.request, timeout_s=ASK_S)
-        return ModelParts(merged(part for one in sent.values() for part in one.parts), is_complete=not errors)
+        return _sum(list(sent.values()), is_complete=not errors)
 
     node.server.register(OWN_PARTS, own)
     node.server.register(MODEL_PARTS, of_all)
+
+
+def _sum(reports: list[ModelParts], *, is_complete: bool) -> ModelParts:
+    parts = merged(part for one in reports for part in one.parts)
+    return ModelParts(parts, is_complete, merged_hints(hint for one in reports for hint in one.hints))

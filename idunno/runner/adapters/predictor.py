@@ -37,6 +37,7 @@ from idunno.runner.adapters.batches import (
 from idunno.runner.adapters.built_in import extended
 from idunno.runner.adapters.code_errors import reason
 from idunno.runner.adapters.signature import with_declared
+from idunno.runner.hints.board import TRAFFIC, Traffic
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.contributions import Contributions
 from idunno.runner.interface.model import ROWS_MAX, BatchRejected, CallContext, Model, OutputRejected, Results
@@ -61,6 +62,7 @@ class PredictorModel(Model):
         self.explainer = predictor.explainer
         self.slots = predictor.slots
         self.web = predictor.web
+        self._traffic = TRAFFIC if predictor.web is None else Traffic()  # an app counts its own requests
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams
@@ -90,12 +92,15 @@ class PredictorModel(Model):
     # -- one call ----------------------------------------------------------------------------------
 
     def run(self, rows: Group, context: CallContext) -> Results:
+        self._traffic.begun += 1
         try:
             return Results(self._columns(rows, context))
         except RowsRejected as error:
             raise BatchRejected(rows.count, str(error), rows=error.reasons) from error
         except UnencodableOutput as error:
             raise OutputRejected(rows.count, str(error)) from error
+        finally:
+            self._traffic.ended += 1
 
     def explain(self, error: BaseException, rows: Group, context: CallContext) -> str:
         specs, text = context.signature.inputs, reason(error, self._folder)

@@ -1,6 +1,6 @@
 """Gives each batch of a whole compiled model to the faster path for its size.
 
-Rule 1: until the library has won, every output is the compiled form's. It wins only with equal bits.
+Rule 1: until the library has won, every output is the compiled form's. It needs equal bits to win.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 ROUND: Final = tuple(path == "L" for path in "CLLCLCCLLCCLCLLC")
-"""Whether each timed call goes to the library. It has no period that a caller's inputs could share."""
+"""Whether each timed call goes to the library. It has no period that inputs could share."""
 FIRST_CALLS: Final = 32
 """Before the first round. Python has specialised the code by then."""
 FEW_ROWS: Final = 64

@@ -110,5 +110,5 @@ class Record:
         route.retry_s = self.work_s + min(self.work_s, RETRY_S_MAX)
 
     def repay(self, race: Race) -> None:
-        """Count a compiled call. Before the first round, it is taken to save half the library's time."""
+        """Count a compiled call. Before the first round, it is taken to save half the time."""
         self.debt_s -= self.work_s / max(1, self.calls) / 2 if race.saving_s is None else race.saving_s

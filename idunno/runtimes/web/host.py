@@ -15,6 +15,8 @@ from urllib.parse import unquote
 
 from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import SHUTDOWN_S, WSGI_THREADS, WebRequest
+from idunno.runner.hints.board import TRAFFIC
+from idunno.runner.hints.loop import LoopWatch
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
@@ -42,6 +44,7 @@ class Host(RunningApp):
             self._asgi = WsgiAdapter(app, self.threads, handlers)
         elif threads:
             _limit_threads(threads)
+        self._loop_watch = LoopWatch(str(folder)) if is_asgi(app) else None
         self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)
         self._stopped = asyncio.Event()
@@ -76,6 +79,9 @@ class Host(RunningApp):
             await send(message)
             last = message
 
+        TRAFFIC.begun += 1
+        if self._loop_watch is not None:
+            self._loop_watch.on_request()
         try:
             await self._asgi(self._scope(request), receive, watched)
         except (Exception, SystemExit) as error:
@@ -83,6 +89,8 @@ class Host(RunningApp):
             self._tracebacks.show(error)
             if last is not None and (last["type"] == "http.response.start" or last.get("more_body")):
                 raise ModelFailed(f"the app raised {type(error).__name__} in the middle of its response") from error
+        finally:
+            TRAFFIC.ended += 1
         if last is None:
             await send({"type": "http.response.start", "status": 500, "headers": _FAILURE_HEADERS})
             await send({"type": "http.response.body", "body": _FAILURE})

@@ -25,8 +25,8 @@ _VOLATILE = re.compile(r"0x[0-9a-f]+|\[\d\d:\d\d:\d\d\]|(Stack trace|Traceback).
 
 @contextmanager
 def accelerated() -> Iterator[Accelerator]:
-    """Compile each object at its first call, whatever that costs. No form may be found to differ from
-    its library."""
+    """Compile each object at its first call, whatever that costs. No form may be found to differ
+    from its library."""
     mismatches = []
     hooks.install()
     hooks.accelerator = accelerator = Accelerator(lambda: mismatches.append(True), lambda parts: None, eager=True)
