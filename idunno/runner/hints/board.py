@@ -43,7 +43,7 @@ class Board:
             if is_new and len(self._hints) >= HINTS_MAX:
                 return
             self._hints[hint.key] = hint
-            if is_new or time.monotonic() >= self._report_s:
+            if is_new or hint.count.bit_count() == 1 or time.monotonic() >= self._report_s:
                 self._report()
 
     def withdraw(self, hint: Hint) -> None:

@@ -84,8 +84,10 @@ class Loads:
         if len(self._last_request) >= SOURCES_MAX:
             self._last_request.clear()
         request = self._traffic.begun
-        before = self._last_request.get((place, source, thread), request)
+        before = self._last_request.get((place, source, thread))
         self._last_request[place, source, thread] = request
+        if before is None:
+            return
         if before != request and place not in self._repeats and len(self._repeats) < PLACES_MAX:
             self._repeats[place] = _Repeats(request - 1, self._process_s() - cpu_s)
         if (repeats := self._repeats.get(place)) is not None:

@@ -75,9 +75,13 @@ class LoopWatch:
 
     def _sample_for_a_while(self) -> None:
         left = SAMPLES
-        while left and self._has_beats.wait(REST_S_MAX) and self._loop.is_running():
+        while left and self._loop.is_running():
+            # Waking up takes the GIL, which a handler may have held until now.
+            wait_s = SAMPLE_S if self._has_beats.is_set() else 0.0
+            if not self._has_beats.wait(REST_S_MAX):
+                break
             unreported = self._stalls.unreported
-            first = sample = self._sample_after(SAMPLE_S)
+            first = sample = self._sample_after(wait_s)
             while first and sample and sample.continues(first):
                 sample = self._sample_after(FOLLOW_S)
             left = SAMPLES if self._stalls.unreported > unreported else left - 1
@@ -89,7 +93,8 @@ class LoopWatch:
 
     def _sample_after(self, wait_s: float) -> Sample | None:
         began_s = time.monotonic()
-        time.sleep(wait_s)
+        if wait_s:
+            time.sleep(wait_s)
         self._stalls.sampled_s += time.monotonic() - began_s
         self._add(sample := self._sample())
         return sample

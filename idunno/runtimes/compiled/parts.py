@@ -23,6 +23,8 @@ LARGEST: Final = 1e38
 SPREAD: Final = np.linspace(-2, 2, 41)
 """The values at which a step without thresholds is checked."""
 _FEW_CELLS: Final = 1024
+_LISTED_CELLS: Final = 128
+"""Up to so many, Python's floats are faster than several calls of NumPy."""
 
 
 class Unsupported(Exception):
@@ -131,6 +133,8 @@ def decline_if(cells: Array) -> None:
 
 def decline_extreme(matrix: Array, *, allow_missing: bool) -> None:
     """Raises Declined."""
+    if matrix.size <= _LISTED_CELLS and math.hypot(*matrix.ravel().tolist()) <= LARGEST:
+        return
     if matrix.size > _FEW_CELLS:  # two passes that allocate nothing; fmax and fmin skip NaN
         highest, lowest = (np.fmax, np.fmin) if allow_missing else (np.maximum, np.minimum)
         if highest.reduce(matrix, axis=None) <= LARGEST and lowest.reduce(matrix, axis=None) >= -LARGEST:

@@ -12,8 +12,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-ROUND: Final = tuple(path == "L" for path in "CLLCLCCLLCCLCLLC")
-"""Whether each timed call goes to the library. It has no period that inputs could share."""
+ROUND: Final = tuple(path == "L" for path in "CLLCLCCL")
+"""Whether each run of timed calls goes to the library. It has no period that inputs could share."""
+RUN_CALLS: Final = 8
+"""Of few rows. A path's first calls find the CPU's caches cold."""
+MARGIN: Final = 1.1
+"""The library wins a close race, since the compiled form also pays for its comparisons."""
 FIRST_CALLS: Final = 32
 """Before the first round. Python has specialised the code by then."""
 FEW_ROWS: Final = 64
@@ -21,11 +25,12 @@ FEW_ROWS: Final = 64
 FIRST_SHARE: Final = 0.01
 TIME_SHARE: Final = 0.002
 """Of the winner's time: what the first round of a large batch, and all later rounds, may lose."""
-PAUSE_CALLS_MIN: Final = 256
-PAUSE_CALLS_MAX: Final = 16_384
+PAUSE_CALLS_MIN: Final = 1_024
+PAUSE_CALLS_MAX: Final = 32_768
 """Between rounds that lose next to nothing. The pause doubles while the winner stays."""
+CLEAR_CALLS: Final = 3
 CLEAR_RATIO: Final = 3.0
-"""Noise and cold caches do not make a path this much slower twice, or in one call of LONG_S."""
+"""Noise does not make a path this much slower in so many calls, or in one of LONG_S."""
 LONG_S: Final = 0.005
 _SHORTEST_S: Final = 1e-9
 """A coarse clock may show no time at all."""
@@ -67,6 +72,7 @@ class Race:
         self.saving_s: float | None = None
         """What the compiled form saved for a call in the last round."""
         self._calls_left = FIRST_CALLS if rows < FEW_ROWS else max(FIRST_CALLS / 8, (speedup - 1) / FIRST_SHARE)
+        self._run_calls = RUN_CALLS if rows < FEW_ROWS else 1
         self._pause_calls = PAUSE_CALLS_MIN
         self._compiled: list[Timing] = []
         self._library: list[Timing] = []
@@ -85,7 +91,7 @@ class Race:
             yield self.library_wins
             return
         try:
-            by_library = ROUND[len(self._compiled) + len(self._library)]
+            by_library = ROUND[self._runs_done()]
             began = now()
             yield by_library
             ended = now()
@@ -95,13 +101,16 @@ class Race:
         finally:
             self._timing.release()
 
+    def _runs_done(self) -> int:
+        return (len(self._compiled) + len(self._library)) // self._run_calls
+
     def _judge(self, rows: int) -> None:
-        if len(self._compiled) + len(self._library) == len(ROUND):
+        if self._runs_done() == len(ROUND):
             library_wins = _is_library_faster(self._library, self._compiled)
             if library_wins != self.library_wins:
                 self.library_wins, self._pause_calls = library_wins, PAUSE_CALLS_MIN
             self._end_round(rows)
-        elif self._library and _is_clear(*self._winner_and_loser(), rows):
+        elif 0 < len(self._library) <= CLEAR_CALLS and _is_clear(*self._winner_and_loser(), rows):
             self._end_round(rows)
 
     def _winner_and_loser(self) -> tuple[list[Timing], list[Timing]]:
@@ -126,10 +135,11 @@ def _usual_cpu_s(timings: list[Timing]) -> float:
 def _is_library_faster(library: list[Timing], compiled: list[Timing]) -> bool:
     """Only the wall clock sees the work of the library's own threads."""
     median_wall_s = sorted(one.wall_s for one in compiled)[len(compiled) // 2]
-    return _usual_cpu_s(library) < _usual_cpu_s(compiled) and any(one.wall_s < median_wall_s for one in library)
+    takes_less_cpu = _usual_cpu_s(library) < MARGIN * _usual_cpu_s(compiled)
+    return takes_less_cpu and any(one.wall_s < MARGIN * median_wall_s for one in library)
 
 
 def _is_clear(winner: list[Timing], loser: list[Timing], rows: int) -> bool:
     best_s = min(one.cpu_s for one in loser)
-    is_reliable = len(loser) > 1 or best_s * rows >= LONG_S
+    is_reliable = len(loser) >= CLEAR_CALLS or best_s * rows >= LONG_S
     return is_reliable and best_s > CLEAR_RATIO * _usual_cpu_s(winner)

@@ -19,6 +19,7 @@ from idunno.runtimes.compiled.parts import (
     FLOAT32,
     FLOAT64,
     SPREAD,
+    Declined,
     Feature,
     Step,
     Transform,
@@ -220,25 +221,34 @@ def _imputer(step: Any, features: Sequence[Feature]) -> Transform:
 # -- encoders --------------------------------------------------------------------------------------
 
 
-def _lookup(feature: Feature, values: Mapping[Any, float], unknown: float) -> Step:
-    """A function from a column to the value of each cell's category."""
-    feature.probes.extend(values)
-    by_code = {feature.code(category): value for category, value in values.items()}
-    codes = np.array(sorted(code for code in by_code if code == code))
-    # A known code falls between two edges of its own. NaN sorts last.
-    edges = np.append(np.column_stack((codes, np.nextafter(codes, np.inf))), np.nan)
-    table = np.full(len(edges) + 1, unknown, float)
-    table[1:-1:2] = [by_code[code] for code in codes.tolist()]
-    table[-1] = next((value for code, value in by_code.items() if code != code), unknown)
-    rejects = bool((table == _REJECTED).any())
+class _Lookup:
+    """A function from a column to the value of each cell's category. It raises Declined."""
 
-    def look_up(column: Array) -> Array:
-        found: Array = table[edges.searchsorted(column, "right")]
-        if rejects:
+    def __init__(self, feature: Feature, values: Mapping[Any, float], unknown: float) -> None:
+        feature.probes.extend(values)
+        by_code = {feature.code(category): value for category, value in values.items()}
+        codes = np.array(sorted(code for code in by_code if code == code))
+        self._by_code, self._unknown = by_code, unknown
+        self._missing = next((value for code, value in by_code.items() if code != code), unknown)
+        # A known code falls between two edges of its own. NaN sorts last.
+        self._edges = np.append(np.column_stack((codes, np.nextafter(codes, np.inf))), np.nan)
+        self._table = np.full(len(self._edges) + 1, unknown, float)
+        self._table[1:-1:2] = [by_code[code] for code in codes.tolist()]
+        self._table[-1] = self._missing
+        self._rejects = bool((self._table == _REJECTED).any())
+
+    def __call__(self, column: Array) -> Array:
+        found: Array = self._table[self._edges.searchsorted(column, "right")]
+        if self._rejects:
             decline_if(found == _REJECTED)
         return found
 
-    return look_up
+    def of_cell(self, cell: float) -> float:
+        """For a single row, without the overhead of arrays."""
+        found = self._by_code.get(cell, self._unknown) if cell == cell else self._missing
+        if found == _REJECTED:
+            raise Declined(np.ones(1, bool))
+        return found
 
 
 def _positions(step: Any, at: int, categories: Sequence[Any]) -> tuple[dict[Any, float], int | None]:
@@ -257,7 +267,7 @@ def _ordinal_encoder(step: Any, features: Sequence[Feature]) -> Transform:
     for at, (feature, categories) in enumerate(zip(features, step.categories_, strict=True)):
         present = [one for one in categories.tolist() if one == one]
         missing = {math.nan: step.encoded_missing_value} if len(present) < len(categories) else {}
-        lookups[at] = _lookup(feature, _positions(step, at, present)[0] | missing, unknown)
+        lookups[at] = _Lookup(feature, _positions(step, at, present)[0] | missing, unknown)
     return _recoded(lookups, features, np.dtype(step.dtype))
 
 
@@ -266,7 +276,7 @@ def _target_encoder(step: Any, features: Sequence[Feature]) -> Transform:
     for at, encodings in enumerate(step.encodings_):
         column, target = divmod(at, len(means))
         values = dict(zip(step.categories_[column].tolist(), encodings.tolist(), strict=True))
-        lookups.append((column, _lookup(features[column], values, means[target])))
+        lookups.append((column, _Lookup(features[column], values, means[target])))
     return Transform(
         lambda matrix: np.array([look_up(matrix[:, column]) for column, look_up in lookups]).T,
         [Feature() for _ in lookups],
@@ -282,7 +292,7 @@ def booster_categories(booster: Booster, given: Transform) -> Transform:
         is_guess = booster.is_guess(at)  # then only a known number shows that the column is the right one
         codes = {category: float(code) for code, category in enumerate(known)}
         codes |= {} if is_guess and given.features[at].codes is None else {math.nan: math.nan}
-        lookups[at] = _lookup(given.features[at], codes, _REJECTED if booster.is_strict or is_guess else math.nan)
+        lookups[at] = _Lookup(given.features[at], codes, _REJECTED if booster.is_strict or is_guess else math.nan)
     recoded = _recoded(lookups, given.features, FLOAT64)
     return Transform(partial(_in_turn, [given.run, recoded.run]), recoded.features) if lookups else given
 
@@ -307,13 +317,16 @@ def _one_hot_encoder(step: Any, features: Sequence[Feature]) -> Transform:
             kept.remove(positions[known[step.drop_idx_[at]]])
         columns: dict[float | None, int] = {position: width + column for column, position in enumerate(kept)}
         unknown = {"error": _REJECTED, "ignore": nowhere}.get(step.handle_unknown, columns.get(rare, nowhere))
-        lookups.append(_lookup(feature, {one: columns.get(to, nowhere) for one, to in positions.items()}, unknown))
+        lookups.append(_Lookup(feature, {one: columns.get(to, nowhere) for one, to in positions.items()}, unknown))
         width += len(kept)
 
     def run(matrix: Array) -> Array:
         encoded, rows = np.zeros((len(matrix), width + 1)), np.arange(len(matrix))  # the last column is nowhere
-        for at, look_up in enumerate(lookups):
-            encoded[rows, look_up(matrix[:, at]).astype(np.intp)] = 1
+        if len(matrix) == 1:
+            encoded.put(list(map(int, map(_Lookup.of_cell, lookups, matrix[0].tolist()))), 1)
+        else:
+            for at, look_up in enumerate(lookups):
+                encoded[rows, look_up(matrix[:, at]).astype(np.intp)] = 1
         return encoded[:, :width]
 
     is_sparse = step.sparse_output if hasattr(step, "sparse_output") else step.sparse  # its name until 1.2

@@ -14,11 +14,12 @@ from idunno.inputs.common.rows import Array
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled.guard import ROWS_COMPARED
 from idunno.runtimes.compiled.inputs import UNKNOWN
-from idunno.runtimes.compiled.parts import Feature, Unsupported, decline_if
+from idunno.runtimes.compiled.parts import Declined, Feature, Unsupported, decline_if
 
 NUMBERS: Final = frozenset(map(np.dtype, "?bhilBHILfd"))
 CSR: Final = ("scipy.csr_matrix", "scipy.csr_array")
 _FEW_ROWS: Final = 1_000
+_USUAL_KINDS: Final[dict[type, str]] = {np.ndarray: "numpy.ndarray", list: "builtins.list"}
 _OBJECT: Final = np.dtype(object)
 
 
@@ -105,14 +106,25 @@ class Table(Matrix):
     """A DataFrame of pandas."""
 
     def __init__(self, given: Any) -> None:
-        self.names, self.columns = given.columns.tolist(), list(given._iter_column_arrays())  # a Series takes 20 µs
+        self.given, self.names, count = given, given.columns.tolist(), len(given)
         if given.attrs or not given.flags.allows_duplicate_labels or len(set(self.names)) < len(self.names):
             raise Unsupported("it got a DataFrame with attrs, flags or duplicate columns")
-        types = [(one.categories.dtype,) if hasattr(one, "categories") else one.dtype for one in self.columns]
-        strides = [getattr(one, "strides", None) for one in self.columns] if len(given) > 1 else ()
-        Rows.__init__(self, given, len(given), *self.names, *map(type, self.names), *types, *strides)
-        self.width = len(self.names)
-        self.categoricals = [at for at, one in enumerate(types) if type(one) is tuple]
+        self.width, self.categoricals = len(self.names), list[int]()
+        self._columns: list[Any] | None = None
+        self._row = _row_of_numbers(given) if count == 1 else None
+        if self._row is None:
+            types = [(one.categories.dtype,) if hasattr(one, "categories") else one.dtype for one in self.columns]
+            self.categoricals = [at for at, one in enumerate(types) if type(one) is tuple]
+        else:
+            types = [self._row.dtype]
+        strides = [getattr(one, "strides", None) for one in self.columns] if count > 1 else ()
+        Rows.__init__(self, given, count, *self.names, *map(type, self.names), *types, *strides)
+
+    @property
+    def columns(self) -> list[Any]:
+        if self._columns is None:
+            self._columns = list(self.given._iter_column_arrays())  # a Series takes 20 µs
+        return self._columns
 
     def feature(self, column: int) -> Feature:
         name, dtype = self.names[column] if type(self.names[column]) is str else "", self.columns[column].dtype
@@ -123,14 +135,29 @@ class Table(Matrix):
         return Feature(name, dtype=dtype)
 
     def numbers(self) -> Any:
+        if self._row is not None:
+            return self._row
         if not (types := {one.dtype for one in self.columns}) <= NUMBERS:
             raise Unsupported("it got columns that are not plain numbers")
         return np.asarray(self.given, np.result_type(*types))
 
     def read(self, features: Mapping[int, Feature], rows: slice, absent: float) -> Array:
+        if self._row is not None and len(features) == self.width:
+            return self._row.astype(float)
+        if self.count == 1 and not self.categoricals:
+            return self._read_row(features)
         columns = self.columns if rows.stop - rows.start >= self.count else [one[rows] for one in self.columns]
         parts = [columns[at] if one.codes is None else _codes(columns[at], one.codes) for at, one in features.items()]
         return np.array(parts, float).T
+
+    def _read_row(self, features: Mapping[int, Feature]) -> Array:
+        columns, cells = self.columns, []
+        for at, feature in features.items():
+            cell = columns[at][0]
+            if feature.codes is not None and (cell := _code(feature.codes, cell)) == math.inf:
+                raise Declined(np.ones(1, bool))
+            cells.append(cell)
+        return np.array([cells], float)
 
     def like(self, places: Sequence[int], columns: Any) -> Any:
         import pandas
@@ -145,6 +172,15 @@ class Table(Matrix):
             )
             made[at] = pandas.Series(cells, index, "category" if at in self.categoricals else own.dtype)
         return pandas.DataFrame({name: made[at] for at, name in enumerate(self.names)})
+
+
+def _row_of_numbers(table: Any) -> Array | None:
+    """The values of a DataFrame that holds them in one array of numbers."""
+    blocks = table._mgr.blocks
+    if len(blocks) != 1 or type(values := blocks[0].values) is not np.ndarray or values.dtype not in NUMBERS:
+        return None
+    is_in_order = blocks[0].mgr_locs.is_slice_like and blocks[0].mgr_locs.as_slice.step == 1
+    return values.T if is_in_order and min(values.strides) >= 0 else None
 
 
 def _codes(cells: Any, codes: Mapping[Any, float]) -> Array:
@@ -191,7 +227,7 @@ def _counter_of(container: type) -> Callable[[Any], int]:
 
 def rows_of(given: Any) -> Rows:
     """Raises Unsupported."""
-    kind = class_of(given)
+    kind = _USUAL_KINDS.get(type(given)) or class_of(given)
     if kind == "pandas.DataFrame":
         return Table(given)
     if kind == "numpy.ndarray" and given.ndim == 2 and min(given.strides) >= 0:

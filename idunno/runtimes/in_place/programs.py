@@ -92,7 +92,7 @@ def of_trees(model: Any, method: str, rows: Matrix, known: Trees) -> Program:
     compiler = copy(compiler)
     compiler.is_sparse = rows.is_sparse
     blocks = _Blocks(typed, compiler, estimator.scores_of, math.nan if library == "xgboost" else 0.0)
-    return Program(lambda rows: finish(np.concatenate(blocks(rows))), blocks.probes, f"{COMPILED}, on the tree kernel")
+    return Program(lambda rows: finish(blocks(rows)), blocks.probes, f"{COMPILED}, on the tree kernel")
 
 
 def _categories(model: Any, places: list[int], width: int) -> Booster:
@@ -136,15 +136,15 @@ def of_transformer(model: Any, rows: Matrix) -> Program:
         return csr_of(made.run(matrix)) if made.is_sparse else made.run(matrix)
 
     blocks = _Blocks(features, compiler, run, 0.0)
-    return Program(lambda rows: _joined(blocks(rows)), blocks.probes)
+    return Program(blocks, blocks.probes)
 
 
 def _joined(blocks: list[Any]) -> Any:
-    if len(blocks) == 1:
-        return blocks[0]
+    if type(blocks[0]) is np.ndarray:
+        return np.concatenate(blocks)
     from scipy import sparse
 
-    return sparse.vstack(blocks) if sparse.issparse(blocks[0]) else np.concatenate(blocks)
+    return sparse.vstack(blocks)
 
 
 def _used_columns(step: Any, rows: Matrix) -> list[int]:
@@ -190,10 +190,13 @@ class _Blocks:
         # Without a float64 beside them, LightGBM may convert integers to float32.
         self._integer_max = 2**24 if compiler.has_trees and FLOAT64 not in types else EXACT_MAX
 
-    def __call__(self, rows: Matrix) -> list[Any]:
-        if rows.count > self._step and not self._compiler.takes_blocks:
+    def __call__(self, rows: Matrix) -> Any:
+        if rows.count <= self._step:
+            return self._block(rows, slice(0, self._step))
+        if not self._compiler.takes_blocks:
             raise Unsupported("the library is faster for a large batch with so many sparse features")
-        return [self._block(rows, slice(first, first + self._step)) for first in range(0, rows.count, self._step)]
+        firsts = range(0, rows.count, self._step)
+        return _joined([self._block(rows, slice(first, first + self._step)) for first in firsts])
 
     def _block(self, rows: Any, some: slice) -> Any:
         matrix = rows.read(self._features, some, self._absent)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from copy import copy
 from functools import cache, partial
 from itertools import accumulate
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 import numpy as np
 
@@ -22,7 +22,8 @@ Pack: TypeAlias = Callable[[Any, Any], Any]
 def packer_like(result: Any) -> Pack:
     """For results of the same kind as this one of the library. Raises Unsupported."""
     if type(result) is np.ndarray and result.ndim and result.flags.writeable:
-        return lambda values, given: _array_like(result, values.reshape(-1, *result.shape[1:]))
+        shape, dtype, order = (-1, *result.shape[1:]), result.dtype, _order_of(result)
+        return lambda values, given: values.reshape(shape).astype(dtype, order)
     if class_of(result) in CSR:
         return partial(_sparse_like, result)
     if class_of(result) == "pandas.DataFrame" and hasattr(result, "_from_mgr"):
@@ -31,7 +32,11 @@ def packer_like(result: Any) -> Pack:
 
 
 def _array_like(example: Array, values: Array) -> Array:
-    return np.array(values, example.dtype, order="F" if _is_by_column(example) else "C")
+    return np.array(values, example.dtype, order=_order_of(example))
+
+
+def _order_of(array: Array) -> Literal["C", "F"]:
+    return "F" if _is_by_column(array) else "C"
 
 
 def _is_by_column(array: Array) -> bool:

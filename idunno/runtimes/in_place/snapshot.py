@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import ctypes
+import gc
+from collections.abc import Collection
 from functools import partial
-from itertools import chain, compress
-from operator import call, is_
+from itertools import compress, repeat
+from operator import call
 from typing import Any, Final
 
 import numpy as np
@@ -40,44 +42,59 @@ class Snapshot:
         """Of all objects in it."""
         self._opaque, self._own = _OPAQUE.union(live), vars(model)
         self._objects: list[Any] = []
-        self._views: list[Collection[Any]] = []
-        self._is_compared: list[bool] = []
+        self._containers: list[Collection[Any]] = []
+        self._whole: list[Any] = []
+        """The containers of which all items are compared."""
+        self._in_part: list[tuple[Collection[Any], list[bool]]] = []
+        """The values of the others, and whether each is compared."""
+        self._tree_holders: list[dict[str, Any]] = []
+        self._size = 0
         self._arrays: list[Array] = []
-        self._getters: list[Callable[[], Any]] = []
         self._add_attributes(self._own)
         classes = {type(model), *map(type, self._objects)}
         owners = (model, *self._objects, *(base for one in classes for base in one.__mro__))
         if any(_is_custom(vars(one)[name]) for one in owners for name in vars(one).keys() & METHODS):
             raise Unsupported("code has replaced one of its methods")
-        self._getters += [partial(vars(one).get, name) for one in classes for name in METHODS if hasattr(one, name)]
+        self._getters = [partial(vars(one).get, name) for one in classes for name in METHODS if hasattr(one, name)]
         if sum(one.nbytes for one in self._arrays) > BYTES_MAX:
             raise Unsupported("its arrays are too large to be checked for changes at each call")
-        self._identities, self._contents = list(self._values()), self._content()
+        self._kept = self._values()  # so that their addresses are not reused
+        self._contents = self._content(self._kept)
 
     def is_current(self, model: Any) -> bool:
-        is_alike = vars(model) is self._own and self._content() == self._contents
-        return is_alike and all(map(is_, self._values(), self._identities))
+        return vars(model) is self._own and self._content(self._values()) == self._contents
 
-    def _values(self) -> chain[Any]:
-        return chain(
-            compress(chain.from_iterable(self._views), self._is_compared),
-            map(vars, self._objects),
-            map(type, self._objects),
-            map(call, self._getters),
-        )
+    def _values(self) -> tuple[Any, ...]:
+        """The collector lists items several times as fast as iterators do."""
+        values = gc.get_referents(*self._whole)
+        values += map(vars, self._objects)
+        values += map(type, self._objects)
+        for view, is_compared in self._in_part:
+            values += compress(view, is_compared)
+        values += map(call, self._getters)
+        values += map(dict.get, self._tree_holders, repeat("tree_"))
+        return tuple(values)
 
-    def _content(self) -> list[Any]:
-        return [*map(len, self._views), *map(np.ndarray.tobytes, self._arrays)]
+    def _content(self, values: tuple[Any, ...]) -> list[Any]:
+        return [_addresses(values), *map(len, self._containers), *map(np.ndarray.tobytes, self._arrays)]
 
-    def _watch(self, view: Collection[Any], is_compared: list[bool] | None = None) -> None:
-        if len(self._is_compared) + len(view) > VALUES_MAX:
+    def _watch(self, container: Collection[Any], is_compared: list[bool] | None = None) -> None:
+        self._size += len(container)
+        if self._size > VALUES_MAX:
             raise Unsupported("it has too many attributes to be checked for changes at each call")
-        self._views.append(view)
-        self._is_compared += is_compared or [True] * len(view)
+        self._containers.append(container)
+        if is_compared is None:
+            self._whole.append(container)
+        else:
+            self._in_part.append((container, is_compared))
 
     def _add_attributes(self, attributes: dict[str, Any]) -> None:
         items = list(attributes.items())
-        self._watch(attributes.values(), [name not in _SCRATCH for name, _ in items])
+        is_listed = len(gc.get_referents(attributes)) >= len(items)  # not every Python lists a `__dict__`
+        if not is_listed or not attributes.keys().isdisjoint(_SCRATCH):
+            self._watch(attributes.values(), [name not in _SCRATCH for name, _ in items])
+        else:
+            self._watch(attributes)
         for name, value in items:
             if name not in self._opaque and name not in _SCRATCH:
                 self._add(value)
@@ -89,7 +106,7 @@ class Snapshot:
         if isinstance(value, np.ndarray):
             self._add_array(value)
         elif isinstance(value, dict):
-            self._watch(value.keys())
+            self._watch(value.keys(), [True] * len(value))
             self._add_attributes(value)
         elif isinstance(value, list | tuple):
             self._watch(value)
@@ -104,7 +121,12 @@ class Snapshot:
         if array.dtype.kind == "O":
             self._arrays.append(array.copy()[:0])  # its bytes are addresses, so the copy keeps them from being reused
             # Gradient boosting reads nothing else of its trees, and is too fast for comparing more.
-            self._getters += [partial(vars(one).get, "tree_") for one in array.flat if hasattr(one, "tree_")]
+            self._tree_holders += [vars(one) for one in array.flat if hasattr(one, "tree_")]
+
+
+def _addresses(values: tuple[Any, ...]) -> bytes:
+    """The identities of its items. In CPython, they follow the tuple's header."""
+    return ctypes.string_at(id(values) + tuple.__basicsize__, len(values) * tuple.__itemsize__)
 
 
 def _is_custom(method: Any) -> bool:

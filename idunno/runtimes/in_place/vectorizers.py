@@ -1,4 +1,7 @@
-"""Compiles the vectorizers of texts and dicts. They read their vocabulary at each call."""
+"""Compiles LabelEncoder, and the vectorizers of texts and dicts.
+
+The vectorizers read their vocabulary at each call.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.inputs.common.rows import Array
-from idunno.runtimes.compiled.parts import Unsupported
+from idunno.runtimes.compiled.parts import Declined, Unsupported
 from idunno.runtimes.in_place.arguments import Rows, rows_of
 from idunno.runtimes.in_place.programs import Program
 from idunno.runtimes.in_place.results import csr
@@ -69,6 +72,22 @@ def _of_dicts(model: Any) -> Program:
     return Program(compute, lambda rows: rows_of([dict.fromkeys(some, len(some) / 7) for some in _probe_words(model)]))
 
 
+def _of_labels(model: Any) -> Program:
+    classes = model.classes_.tolist()
+    positions = {label: at for at, label in enumerate(classes) if type(label) is str}
+    if type(model.classes_) is not np.ndarray or not positions:
+        raise Unsupported("it has a compiled form only for strings")
+
+    def compute(rows: Rows) -> Array:
+        labels = rows.given if type(rows.given) is list else rows.given.tolist()
+        found = [positions.get(label, -1) if type(label) is str else -1 for label in labels]
+        if -1 in found:
+            raise Declined(np.array(found) < 0)
+        return np.array(found)
+
+    return Program(compute, lambda rows: rows_of(list(islice(positions, _PROBED_WORDS))))
+
+
 def _probe_words(model: Any) -> list[list[str]]:
     words, random = [*map(str, islice(model.vocabulary_, _PROBED_WORDS)), "Unknown"], np.random.default_rng(0)
     return [random.choice(words, count).tolist() for count in range(40)]
@@ -94,5 +113,6 @@ def _csr(places: Array, values: Array, count: int, width: int) -> Any:
 VECTORIZERS: Final[dict[str, Callable[[Any], Program]]] = {
     "sklearn.CountVectorizer": _of_texts,
     "sklearn.DictVectorizer": _of_dicts,
+    "sklearn.LabelEncoder": _of_labels,
     "sklearn.TfidfVectorizer": _of_texts,
 }

@@ -1,4 +1,4 @@
-"""Calls the C kernel. It releases the GIL, and threads may share a Kernel."""
+"""Calls the C kernel. It releases the GIL for a batch, and threads may share a Kernel."""
 
 from __future__ import annotations
 
@@ -25,6 +25,10 @@ _BLOCK_ROWS: Final = {"avx512": 512, "avx2": 256}
 _ENSEMBLE: Final = struct.Struct("10P8q")
 _TABLE: Final = struct.Struct("P4q")
 """The structs of kernel.c."""
+_ARGUMENTS: Final = ctypes.c_char_p, ctypes.c_char_p, ctypes.c_void_p
+_FEW_VALUES: Final = 1_024
+_memory_of: Final = (ctypes.c_char * 0).from_buffer
+"""Of a writable, C-contiguous array. `array.ctypes` takes longer than a small model."""
 
 
 def variants() -> tuple[str, ...]:
@@ -40,10 +44,9 @@ class Kernel:
         self.variant = wanted if wanted in variants() else variants()[0]
         self.layout = layout  # the struct points into it
         self._ensemble = ensemble_struct(layout)
-        self._walk, self._sweep = (
-            _function(name, ctypes.c_int, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_void_p)
-            for name in ("walk", f"sweep_{self.variant}")
-        )
+        self._walk = _function("walk", ctypes.c_int, *_ARGUMENTS)
+        self._walk_row = _function("walk", ctypes.c_int, *_ARGUMENTS, keeps_gil=True)
+        self._sweep = _function(f"sweep_{self.variant}", ctypes.c_int, *_ARGUMENTS)
         self.swept_rows_min = _swept_rows_min(layout, _BLOCK_ROWS.get(self.variant, 128))
 
     def __call__(self, matrix: Array, start: Array | None = None) -> Array:
@@ -52,6 +55,8 @@ class Kernel:
         layout = self.layout
         if matrix.ndim != 2 or matrix.shape[1] != layout.width:
             raise ValueError(f"the trees take {layout.width} features, not an array of shape {matrix.shape}")
+        if len(matrix) == 1 and start is None:
+            return self._of_row(matrix)
         if matrix.dtype != np.float32:
             matrix = np.asarray(matrix, np.float64)
         scores = np.empty((len(matrix), len(layout.start)), layout.start.dtype)
@@ -61,17 +66,27 @@ class Kernel:
             raise MemoryError
         return scores
 
+    def _of_row(self, matrix: Array) -> Array:
+        row, scores = matrix.astype(np.float64), self.layout.start[None].copy()
+        table = _TABLE.pack(ctypes.addressof(_memory_of(row)), 1, row.nbytes, row.itemsize, True)
+        if self._walk_row(self._ensemble, table, _memory_of(scores)):
+            raise MemoryError
+        return scores
+
 
 def exp(values: Array) -> Array:
     """With the bits of the C library, which the boosters use."""
     powers = np.array(values, np.float32 if values.dtype == np.float32 else np.float64, order="C")
-    _function(f"exp_float{8 * powers.itemsize}", None, ctypes.c_void_p, ctypes.c_int64)(powers.ctypes.data, powers.size)
+    name, is_short = f"exp_float{8 * powers.itemsize}", powers.size <= _FEW_VALUES
+    _function(name, None, ctypes.c_void_p, ctypes.c_int64, keeps_gil=is_short)(_memory_of(powers), powers.size)
     return powers
 
 
 @cache
-def _function(name: str, result: Any, *arguments: Any) -> Any:
-    return ctypes.CFUNCTYPE(result, *arguments)((name, library.load()))
+def _function(name: str, result: Any, *arguments: Any, keeps_gil: bool = False) -> Any:
+    """`keeps_gil`: for a call that is shorter than a switch to another thread."""
+    prototype = ctypes.PYFUNCTYPE if keeps_gil else ctypes.CFUNCTYPE
+    return prototype(result, *arguments)((name, library.load()))
 
 
 def table_struct(matrix: Array) -> bytes:

@@ -59,3 +59,40 @@ def test_the_page_says_how_an_estimator_runs(cluster, tmp_path, name, file, code
     parts = {part["name"]: part for part in cluster.json("models", name)["parts"]}
     assert parts.keys() == {"RandomForestRegressor.predict", "other code"}
     assert bool(parts["RandomForestRegressor.predict"]["compiled_calls"]) == (name != "reload")
+
+
+SLOW_APP = """
+import asyncio, functools, pickle, time
+import fastapi
+class Model:
+    def predict(self): ...
+app, saved = fastapi.FastAPI(), pickle.dumps(Model())
+once = functools.cache(lambda: pickle.loads(saved))
+@app.post("/good")
+async def good(): once(), await asyncio.sleep(0.06)
+@app.post("/bad")
+async def bad(): pickle.loads(saved), time.sleep(0.06)
+@app.post("/holds")
+async def holds_the_gil(): sum(range(8_000_000))
+"""
+
+
+def test_the_page_has_hints_also_without_acceleration(cluster, tmp_path):
+    write(tmp_path, {"main.py": SLOW_APP, "model.toml": "accelerate = false", "requirements.txt": ""})
+    cluster.command("deploy", "slow", str(tmp_path), "--web", "main:app")
+    address = cluster.json("members")[0]["http"]
+
+    def hints():
+        return {(one["kind"], one["name"], one["file"], one["line"]) for one in cluster.json("models", "slow")["hints"]}
+
+    def are_shown():
+        for route in ("good", "bad", "holds") * 7:
+            post(address, f"/web/slow/{route}", {}, {})
+        return len(hints()) >= 3
+
+    until(are_shown, "the hints")
+    assert hints() == {
+        ("repeated_load", "pickle.loads", "main.py", 11),
+        ("blocked_loop", "bad", "main.py", 11),
+        ("blocked_loop", "holds_the_gil", "main.py", 13),
+    }

@@ -9,7 +9,7 @@ import pytest
 from idunno.base.errors import Incompatible
 from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.features.execution.service import serve_parts
-from idunno.models.hosted.execution import ModelPart
+from idunno.models.hosted.execution import REPEATED_LOAD, Hint, ModelPart
 from idunno.scheduler.api.applications import ByVersion
 from idunno.worker.hosting.channels import ProcessChannel
 from tests.support.fake_cluster import node_context
@@ -58,6 +58,7 @@ async def test_the_processes_of_a_version_are_summed_over_the_workers_that_respo
     for channel, version in zip(channels, (1, 2, 2), strict=True):
         channel.model, channel.version = "m", version
         channel.activity.report_parts([ModelPart("a", 3, 2, 1.0, "compiled"), ModelPart("b", 1, 0, 2.0, "", "odd")])
+        channel.activity.report_hints([Hint(REPEATED_LOAD, "pickle.load", "app.py", 7, 3, 1.0, 2.0)])
     handlers = {}
 
     def to(node):
@@ -77,5 +78,7 @@ async def test_the_processes_of_a_version_are_summed_over_the_workers_that_respo
         )
     )
     assert await to("n1").call(MODEL_PARTS, ByVersion("m", 2), 1) == ModelParts(
-        [ModelPart("b", 4, 0, 8.0, "", "odd"), ModelPart("a", 12, 8, 4.0, "compiled")], is_complete=False
+        [ModelPart("b", 4, 0, 8.0, "", "odd"), ModelPart("a", 12, 8, 4.0, "compiled")],
+        is_complete=False,
+        hints=[Hint(REPEATED_LOAD, "pickle.load", "app.py", 7, 12, 4.0, 8.0)],
     )

@@ -9,7 +9,7 @@ import pytest
 
 from idunno.features.execution.api import ModelParts
 from idunno.models import model_toml
-from idunno.models.hosted.execution import ModelPart
+from idunno.models.hosted.execution import BLOCKED_LOOP, REPEATED_LOAD, Hint, ModelPart
 from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec, encode, signature_name
 from idunno.runner.interface.model import BatchRejected
 from tests.support.fake_cluster import model
@@ -77,6 +77,20 @@ def test_each_part_has_its_share_of_the_time_and_how_it_ran(idunno: Terminal, mo
     ]
     parts[0].name = "\x1b]0;title\x07"
     assert "\x1b" not in idunno.ok("models", "dog").out
+
+
+def test_hints_name_the_line_and_the_fix(idunno: Terminal, monkeypatch) -> None:
+    with_signature(idunno, msgspec.structs.replace(SIGNATURE, in_place=True))
+    hints = [
+        Hint(REPEATED_LOAD, "joblib.load", "app.py", 7, 10, 3.0, 4.0),
+        Hint(BLOCKED_LOOP, "predict", "app.py", 9, 10, 2.0, 4.0),
+        Hint("of a later release", "", "later.py", 1),
+    ]
+    monkeypatch.setattr("idunno.cli.commands.signatures.parts_of", AsyncMock(return_value=ModelParts(hints=hints)))
+    page = idunno.ok("models", "dog").out
+    assert "app.py line 7: joblib.load loads a model again for each request, in 75% of CPU time\n    load it" in page
+    assert "app.py line 9: `async def predict` blocks the event loop for over 200 ms" in page
+    assert "later.py" not in page
 
 
 def test_a_part_that_differed_from_its_library_is_shown(idunno: Terminal, monkeypatch) -> None:

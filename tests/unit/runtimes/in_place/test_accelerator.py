@@ -3,6 +3,7 @@
 import pickle
 import subprocess
 import sys
+from functools import partial
 
 import numpy as np
 import pytest
@@ -10,12 +11,13 @@ from msgspec import structs
 
 from idunno.runner.load import load_model
 from idunno.runner.patching import hooks
-from idunno.runtimes.compiled import guard
+from idunno.runtimes.compiled import guard, race
 from idunno.runtimes.in_place import accelerator, records
 from idunno.runtimes.in_place.accelerator import RELOADED, SLOWER, Accelerator
 from idunno.runtimes.in_place.records import CALLS_MIN
 from tests.support.python_models import serve  # noqa: F401
 from tests.support.samples.compiled_models import NUMBERS, WORDS, deploy, make, training  # noqa: F401
+from tests.unit.runtimes.in_place.observations import accelerated, described, observed
 
 # ruff: noqa: F811
 ROWS = np.random.default_rng(0).normal(size=(60, 3))
@@ -171,3 +173,55 @@ idunno.load("m.pkl").predict([[1, 2, 3]])
 sys.exit(Tree.predict is not before)
 """
     assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path, timeout=120).returncode == 0
+
+
+@pytest.mark.parametrize("eager", [False, True])
+def test_an_object_that_is_fitted_for_each_call_is_compiled_once(start, monkeypatch, eager):
+    monkeypatch.setattr(records, "WORK_PER_LOSS", 1e9)
+    monkeypatch.setattr(records.Record, "repay", lambda *_: None)
+    model, _ = tree(), start(eager=eager)
+    for _ in range(20):
+        model.fit(ROWS, ROWS[:, 0]).predict(ROWS)
+    assert parts()["DecisionTreeRegressor.predict"].compiled_calls == 1
+
+
+def test_an_object_that_lasts_is_compiled_beside_reloaded_ones_of_its_class(start):
+    model, _ = tree(), start()
+    for number in range(40):
+        pickle.loads(pickle.dumps(model)).predict(ROWS)
+        if number > records.SHORT_LIVES:
+            model.predict(ROWS)
+    assert compiled() == {"DecisionTreeRegressor"}
+
+
+def test_the_library_keeps_the_size_of_batch_that_it_wins_without_a_look_at_the_object(start, monkeypatch):
+    looks, model, _ = [], tree(), start(eager=True)
+    monkeypatch.setattr(accelerator.Snapshot, "is_current", lambda *_: looks.append(1) or True)
+    monkeypatch.setattr(race, "now", lambda: race.Timing(len(looks), len(looks)))  # only a look takes time
+    for _ in range(100):
+        assert model.predict(ROWS[:1]) == ROWS[0, 0]
+    part = parts()["DecisionTreeRegressor.predict"]
+    compiled_calls, looked = part.compiled_calls, len(looks)
+    model.predict(ROWS[:1])
+    assert (part.why_not, part.compiled_calls, len(looks)) == (SLOWER, compiled_calls, looked)
+    model.predict(ROWS)
+    assert part.compiled_calls == compiled_calls + 1
+
+
+@pytest.mark.parametrize("fitted_as", [str, object])
+def test_a_label_encoder_gives_the_results_and_errors_of_its_library(fitted_as):
+    import pandas as pd
+
+    def program():
+        model = make("LabelEncoder").fit(np.array(["no", "yes", "maybe"], fitted_as))
+        for _ in range(2):
+            for labels in (["yes"], ["no", "maybe"], ["maybe not"], ["new"], [None], [1], [], [["no"]]):
+                for container in (list, np.array, pd.Series, pd.DataFrame):
+                    seen = observed(partial(model.transform, container(labels)))
+                    yield seen | {"result": described(seen["result"])}
+            model.classes_ = np.append(model.classes_, "new")
+
+    expected = list(program())
+    with accelerated():
+        assert list(program()) == expected
+        assert compiled() == {"LabelEncoder"}
