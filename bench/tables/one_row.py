@@ -1,6 +1,6 @@
 """One row to many kinds of table models, against the same model with `accelerate = false`.
 
-    python -m bench tables one_row [--only WORD ...] [--seconds 1.8] [--pairs 1] [--rows 1]
+    python -m bench tables one_row [--only WORD ...] [--seconds 0.6] [--pairs 3] [--rows 1]
 
 The models are chosen to be hard on acceleration: tiny, wide, not compiled, loaded or fitted again
 for each request, or given rows that their compiled form declines. Each is a model file, or is
@@ -8,11 +8,11 @@ called by a model.py.
 
 Each side is a fork of this process that loads the model as a worker does, and answers JSON requests
 with the runner's code. There is no gateway, whose time both sides would share, so ratios are
-further from 1 than on a node. Both sides warm up for a second, in which the model is compiled. Then
+further from 1 than on a node. Both sides warm up for 0.8 s, in which the model is compiled. Then
 they take turns of 5 ms on one core. The ratio is that of their total times, so it includes
-comparisons, timed rounds and any further compiling. With several pairs, which start in alternating
-order, it is the median. Responses must be equal. In the control both sides have
-`accelerate = false`, so it shows the noise.
+comparisons, timed rounds and any further compiling. Processes differ by a few percent, so a ratio
+within 20 % of 1 is the median of several pairs, which start in alternating order. Responses must
+be equal. In the control both sides have `accelerate = false`, so it shows the noise.
 
 --cpu measures CPU time instead, for a busy machine. It takes about two minutes, and needs
 scikit-learn, pandas, XGBoost, LightGBM and CatBoost.
@@ -55,9 +55,10 @@ from idunno.runner.load import load_model
 from idunno.runner.main import GC_THRESHOLD
 from idunno.runner.requests import BatchRunner
 
-WARM_UP_S = 1.0
+WARM_UP_S = 0.8
 TURN_S = 0.005
 ANSWER_S = 120
+CLOSE = 1.2
 BODIES = 16
 CONTROL = "control"
 MODEL_PY = """
@@ -86,7 +87,7 @@ def table_of(width: int) -> pd.DataFrame:
     return pd.DataFrame(np.random.default_rng(0).normal(size=(200, width)).round(3)).add_prefix("x")
 
 
-def scaled_anew(rows: Any) -> Any:
+def scaled_again(rows: Any) -> Any:
     """A step that fits a scaler in each call."""
     return preprocessing.MaxAbsScaler().fit(np.eye(4)).transform(np.asarray(rows))
 
@@ -133,7 +134,7 @@ def cases() -> Iterator[Case]:
         yield Case(f"reloaded {name}", model, small, "read().predict(array(batch))")
     for name, model in (("linear", linear), ("forest", ensemble.RandomForestRegressor(3, random_state=0))):
         yield Case(f"refitted {name}", model, small, "model.fit(train, train[:, 0]).predict(array(batch))")
-    refitting = make_pipeline(preprocessing.FunctionTransformer(scaled_anew), svm.SVC()).fit(x, y)
+    refitting = make_pipeline(preprocessing.FunctionTransformer(scaled_again), svm.SVC()).fit(x, y)
     yield Case("refitted step, file", refitting, small)
 
 
@@ -226,17 +227,20 @@ def measure(case: Case, root: Path, options: argparse.Namespace) -> Iterator[tup
         ours.await_warm_up()
         plain.await_warm_up()
         while ours.seconds + plain.seconds < options.seconds:
-            ours.take_turn()
-            plain.take_turn()
+            for side in (ours, plain)[::step]:
+                side.take_turn()
         np.testing.assert_allclose(ours.finish(), plain.finish(), rtol=1e-6)
-        yield ours.seconds / ours.requests, plain.seconds / plain.requests
+        ours_s, plain_s = ours.seconds / ours.requests, plain.seconds / plain.requests
+        yield ours_s, plain_s
+        if not pair and not 1 / CLOSE < plain_s / ours_s < CLOSE:
+            return
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", default=[""], metavar="WORD", help="the models with one in their name")
-    parser.add_argument("--seconds", type=float, default=1.8, help="of each pair's turns")
-    parser.add_argument("--pairs", type=int, default=1)
+    parser.add_argument("--seconds", type=float, default=0.6, help="of each pair's turns")
+    parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--rows", type=int, default=1, help="in each request")
     parser.add_argument("--cpu", action="store_true")
     options = parser.parse_args()

@@ -168,5 +168,5 @@ class Activity:
         self._page.close()
 
 
-def _are_plausible(*figures: float) -> bool:
-    return all(0 <= one < 1e12 for one in figures)
+def _are_plausible(*numbers: float) -> bool:
+    return all(0 <= one < 1e12 for one in numbers)

@@ -13,7 +13,7 @@ from idunno.models.hosted.execution import Hint
 
 HINTS_MAX: Final = 16
 REPORT_S: Final = 0.25
-"""The least time between two reports that differ only in their figures."""
+"""The least time between two reports that differ only in their numbers."""
 
 
 class Traffic:
@@ -37,7 +37,7 @@ class Board:
         self._lock = threading.Lock()
 
     def show(self, hint: Hint) -> None:
-        """Add a hint, or replace its figures."""
+        """Add a hint, or replace its numbers."""
         with self._lock:
             is_new = hint.key not in self._hints
             if is_new and len(self._hints) >= HINTS_MAX:

@@ -12,6 +12,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -50,11 +51,19 @@ _NEUTRAL: Final = frozenset(("num_threads", "thread_count", "validate_features")
 _EVERY_MODEL: Final = object()
 
 
-class _Thread(threading.local):
+@dataclass(slots=True)
+class _Running:
+    """The call that a thread is in."""
+
     model: Any = None
     """Whose method is running. Its further calls go straight to the library."""
-    weight = 0
+    weight: int = 0
     """For how many calls the time of the outermost one stands."""
+
+
+class _Thread(threading.local):
+    def __init__(self) -> None:
+        self.running = _Running()  # each access to a thread's own attribute is slow
 
 
 class Accelerator:
@@ -91,7 +100,7 @@ class Accelerator:
 
     def unaccelerated(self, function: Method, *arguments: Any) -> Any:
         """Call a function. The library runs all that it calls in this thread."""
-        thread = self._thread
+        thread = self._thread.running
         outer, thread.model = thread.model, _EVERY_MODEL
         try:
             return function(*arguments)
@@ -99,7 +108,7 @@ class Accelerator:
             thread.model = outer
 
     def call(self, library: Method, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
-        model, thread = arguments[0], self._thread
+        model, thread = arguments[0], self._thread.running
         outer = thread.model
         if outer is model or outer is _EVERY_MODEL or (checking.thread and checking.thread == threading.get_ident()):
             return library(*arguments, **keywords)
@@ -120,7 +129,7 @@ class Accelerator:
             if entry.is_supported:
                 return self._run(entry, model, arguments[1], keywords)
             part.why_not = "it has no compiled form of its own"
-            return _by_library(entry, model, arguments[1], keywords)
+            return entry.run(*arguments, **keywords)
         finally:
             thread.model = outer
             if weight:
@@ -132,7 +141,8 @@ class Accelerator:
         if is_supported:
             history = self._histories.setdefault(kind, history)
         part = self.usage.part(f"{type(model).__name__}.{method}")
-        entry = Entry(library, part, history, is_supported, library.__module__.startswith("catboost."))
+        run = partial(_on_few_threads, library) if library.__module__.startswith("catboost.") else library
+        entry = Entry(library, part, history, is_supported, run)
         if len(self._entries) >= ENTRIES_MAX:  # the code keeps defining classes
             self._entries.clear()
         self._entries[library, type(model)] = entry
@@ -144,7 +154,7 @@ class Accelerator:
         if record is None:
             if entry.history.skips_unknown():
                 entry.part.why_not = RELOADED
-                return _by_library(entry, model, given, keywords)
+                return entry.run(model, given, **keywords)
             record = self._new_record(model, entry.history)
         if not record.forms and not record.may_compile():
             is_reloaded = record.calls < CALLS_MIN and record.history.is_reloaded
@@ -159,11 +169,11 @@ class Accelerator:
         elif race.is_due():
             with race.trial(count) as by_library:
                 if by_library:
-                    return self.unaccelerated(_by_library, entry, model, given, keywords)
+                    return self.unaccelerated(partial(entry.run, **keywords), model, given)
                 return self._try_form(entry, route, model, given, keywords)
         elif race.library_wins:
             entry.part.why_not = route.why_not or SLOWER
-            return _by_library(entry, model, given, keywords)
+            return entry.run(model, given, **keywords)
         return self._try_form(entry, route, model, given, keywords)
 
     def _try_form(self, entry: Entry, route: Route, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
@@ -257,17 +267,15 @@ def _new_route(record: Record, key: object) -> Route:
     return record.routes.setdefault(key, Route())
 
 
-def _by_library(entry: Entry, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
-    if entry.is_catboost:
-        keywords = {**catboost_threads(given), **keywords}
-    return entry.library(model, given, **keywords)
+def _on_few_threads(catboost: Method, model: Any, given: Any, /, **keywords: Any) -> Any:
+    return catboost(model, given, **(catboost_threads(given) | keywords))
 
 
 def _without_form(entry: Entry, record: Record, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
     """Call the library, and count that towards the object's next compilation."""
     began_s = time.perf_counter()
     record.calls += 1
-    result = _by_library(entry, model, given, keywords)
+    result = entry.run(model, given, **keywords)
     record.work_s += time.perf_counter() - began_s
     return result
 

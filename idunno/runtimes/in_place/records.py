@@ -64,7 +64,8 @@ class Entry:
     part: ModelPart
     history: History
     is_supported: bool
-    is_catboost: bool
+    run: Method
+    """The library's method, with idunno's defaults."""
 
 
 @dataclass(slots=True)
@@ -89,7 +90,7 @@ class Record:
     trees: Trees = field(default_factory=dict)
     forms: dict[Hashable, Form | str] = field(default_factory=dict)
     """By method and kind of input: its form, or why it has none."""
-    routes: dict[Hashable, Route] = field(default_factory=dict)
+    routes: dict[object, Route] = field(default_factory=dict)
     why_off: str = ""
     calls: int = 0
     work_s: float = 0.0

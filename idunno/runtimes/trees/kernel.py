@@ -27,7 +27,7 @@ _TABLE: Final = struct.Struct("P4q")
 """The structs of kernel.c."""
 _ARGUMENTS: Final = ctypes.c_char_p, ctypes.c_char_p, ctypes.c_void_p
 _FEW_VALUES: Final = 1_024
-_memory_of: Final = (ctypes.c_char * 0).from_buffer
+_memory_of: Final[Any] = (ctypes.c_char * 0).from_buffer
 """Of a writable, C-contiguous array. `array.ctypes` takes longer than a small model."""
 
 
