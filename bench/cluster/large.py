@@ -1,9 +1,9 @@
 """A job on many real nodes of one machine, against linear scaling.
 
-    python -m bench cluster large [--nodes 50] [--rounds 3] [--kill] [--cluster DIR]
+    python -m bench cluster large [--nodes 50] [--rounds 3] [--seconds 30] [--kill] [--cluster DIR]
 
 The model sleeps 10 ms a row, since the machine's cores would be the limit otherwise. The job has
-30 s of rows for each worker. The time is that of the whole `idunno infer --output` command, and
+--seconds of rows for each worker. The time is that of the whole `idunno infer --output`, and
 every output is checked. With --kill, one more job loses the leader and two other voters midway.
 """
 
@@ -59,8 +59,10 @@ def kill_three(cluster: idunno.Cluster, directory: Path, rows: int) -> None:
     print(f"killed {', '.join(names)}")
 
 
-def run_job(cluster: idunno.Cluster, directory: Path, folder: Path, workers: int, *, kills: bool = False) -> None:
-    rows = np.random.default_rng().integers(0, 10**6, (round(workers * JOB_S / ROW_S), 2))
+def run_job(
+    cluster: idunno.Cluster, directory: Path, folder: Path, workers: int, job_s: float, *, kills: bool = False
+) -> None:
+    rows = np.random.default_rng().integers(0, 10**6, (round(workers * job_s / ROW_S), 2))
     np.save(folder / "rows.npy", rows)
     command = ["infer", "sleeper", "rows.npy", "--output", "out.parquet", "--cluster", directory]
     leader, before, began = cluster.status().scheduler, cpu_by_node(directory), time.monotonic()
@@ -72,9 +74,11 @@ def run_job(cluster: idunno.Cluster, directory: Path, folder: Path, workers: int
     assert process.returncode == 0
     assert np.array_equal(pd.read_parquet(folder / "out.parquet")["output"], rows[:, 0] * 2)
     (folder / "out.parquet").unlink()
+    tasks, used_s = cluster.jobs()[-1].tasks.success, sum(used.values())
     print(
-        f"{workers} workers: {took_s:.1f} s, {JOB_S / took_s:.2f} of linear, {cluster.jobs()[-1].tasks.success} tasks; "
-        f"CPU time of the leader {used.get(leader, np.nan):.1f} s, of all nodes {sum(used.values()):.1f} s"
+        f"{workers} workers: {took_s:.1f} s, {job_s / took_s:.2f} of linear, {tasks} tasks; "
+        f"CPU time of the leader {used.get(leader, np.nan):.1f} s, of all nodes {used_s:.1f} s, "
+        f"{1000 * used_s / tasks:.1f} ms for each task"
     )
 
 
@@ -82,6 +86,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=50)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=JOB_S)
     parser.add_argument("--port", type=int, default=27_500)
     parser.add_argument("--kill", action="store_true")
     parser.add_argument("--cluster", type=Path, help="the directory of a running cluster, instead of a new one")
@@ -97,9 +102,9 @@ def main() -> None:
         cluster.deploy("sleeper", folder / "sleeper.py")
         workers = len(cluster.members()) - 1
         for _ in range(options.rounds):
-            run_job(cluster, directory, folder, workers)
+            run_job(cluster, directory, folder, workers, options.seconds)
         if options.kill:
-            run_job(cluster, directory, folder, workers, kills=True)
+            run_job(cluster, directory, folder, workers, options.seconds, kills=True)
 
 
 if __name__ == "__main__":

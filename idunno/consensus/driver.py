@@ -20,6 +20,7 @@ from idunno.consensus.core.events import (
     ChangeVoters,
     Copy,
     Doubted,
+    Hurry,
     Input,
     PeerLost,
     Propose,
@@ -44,6 +45,7 @@ class FollowerView:
     match: Index
     silent_ms: int
     installing: bool
+    deferred: int = 0  # the entries at the end of the log that wait for its turn
 
 
 class RaftDriver:
@@ -179,8 +181,8 @@ class RaftDriver:
         return self._replica.core.terms.last if self._replica is not None else Index(0)
 
     def lag(self) -> dict[NodeId, int]:
-        """On a leader: how many entries each other node has yet to sync. Empty on other nodes."""
-        return {node: self.last_index - seen.match for node, seen in self.followers().items()}
+        """On a leader: how many due entries each other node has yet to sync. Empty elsewhere."""
+        return {node: self.last_index - seen.deferred - seen.match for node, seen in self.followers().items()}
 
     @property
     def voters(self) -> frozenset[NodeId]:
@@ -213,11 +215,18 @@ class RaftDriver:
 
     def followers(self) -> dict[NodeId, FollowerView]:
         """On a leader: what it knows of each other voter and member."""
-        peers = self._replica.core.peers if self._replica is not None else {}
-        return {
-            node: FollowerView(Index(p.match), p.unanswered * self.config.heartbeat_ms, p.installing)
-            for node, p in peers.items()
-        }
+        if self._replica is None:
+            return {}
+        core, last = self._replica.core, self.last_index
+        views = {}
+        for node, p in core.peers.items():
+            deferred = last - max(p.match, core.turns.due(node, p, last))
+            views[node] = FollowerView(Index(p.match), p.unanswered * self.config.heartbeat_ms, p.installing, deferred)
+        return views
+
+    def takes_turns(self, node: NodeId) -> bool:
+        """On a leader: whether `node` is a learner of a large cluster."""
+        return self._replica is not None and node in self._replica.core.turns.places
 
     @property
     def voters_index(self) -> Index:
@@ -283,6 +292,11 @@ class RaftDriver:
         silence."""
         self._step_if_running(PeerLost(node))
 
+    def hurry(self, node: NodeId) -> None:
+        """A read at `node` waits for what is committed, so none of that may wait for its turn."""
+        if self.takes_turns(node):
+            self._step_if_running(Hurry(node))
+
     def set_members(self, members: Iterable[NodeId], copies_needed: int) -> None:
         """`members`: the nodes that get the log besides the voters. `copies_needed`: on how many
         nodes an entry must be synced before it is acknowledged."""
@@ -325,15 +339,17 @@ class RaftDriver:
 
     # -- what callers ask --------------------------------------------------------------------------
 
-    def propose(self, payload: bytes, timeout_s: float) -> Coroutine[Any, Any, tuple[Index, int, Any]]:
+    def propose(
+        self, payload: bytes, timeout_s: float, *, deferrable: bool = False
+    ) -> Coroutine[Any, Any, tuple[Index, int, Any]]:
         """Append `payload`, and wait until it is committed, applied here and synced on
-        `copies_needed` nodes.
+        `copies_needed` nodes. `deferrable`: learners may get it late (learner_turns.py).
 
         Returns its index, the number of nodes that have synced it, and what `apply` returned.
         Raises NotLeader, NoQuorum, Exhausted, InvalidArgument (certainly not appended);
         Unconfirmed, DeadlineExceeded (it may happen, or have happened).
         """
-        return self._opened().callers.propose(payload, timeout_s)
+        return self._opened().callers.propose(payload, timeout_s, deferrable=deferrable)
 
     async def read_index(self, timeout_s: float) -> Index:
         """An index such that a state machine that has applied it has seen all that was committed

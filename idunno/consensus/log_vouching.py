@@ -7,7 +7,8 @@
 # Rule 2: a process that any node refuses stops, because what it told the others may be worthless.
 #         The node's next process first brings its log up to date (log_readmission.py), and confirms
 #         nobody until then.
-# Rule 3: what others acknowledged is saved once a second, and the leader tells it to all nodes.
+# Rule 3: what others acknowledged is saved once a second, and the leader tells it to all nodes:
+#         less often to learners that take turns, but always before one of them becomes a voter.
 #         This process saves its claim before it asks. The claim stays the same, over restarts too,
 #         until it is accepted: what the disk receives in the meantime proves nothing.
 from __future__ import annotations
@@ -115,6 +116,7 @@ class Vouching:
         self._heard_voters: tuple[Index, frozenset[NodeId]] = (Index(0), frozenset())
         self._asked_who: dict[NodeId, float] = {}
         self._told: Marks | None = None
+        self._told_voters = Index(0)  # the entry that named the voters when all were last told
         # The last message, and its encoding:
         self._sent: tuple[RaftMessage | None, msgspec.Raw] = (None, msgspec.Raw(b""))
         self._tasks = Tasks(self._task_failed)
@@ -263,6 +265,8 @@ class Vouching:
 
     def send(self, node: NodeId, message: RaftMessage) -> None:
         if message is not self._sent[0]:  # an append goes to all nodes, one after another
+            if self._told_voters != self._driver.voters_index and self._driver.is_leader:
+                self._tell(again=True)
             self._sent = (message, msgspec.Raw(encode(RaftEnvelope(message, self._run, self._driver.copying))))
         self._peers.to(node, Lane.CONSENSUS).notify(RAFT, self._sent[1])
 
@@ -355,8 +359,11 @@ class Vouching:
         if message == self._told and not again:
             return
         self._told = message
+        if again:
+            self._told_voters = driver.voters_index
         for node in seen:
-            self._peers.to(node, Lane.CONSENSUS).notify(MARKS, message)
+            if again or not driver.takes_turns(node):
+                self._peers.to(node, Lane.CONSENSUS).notify(MARKS, message)
 
     async def _save(self) -> None:
         try:

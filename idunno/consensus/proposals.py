@@ -90,7 +90,7 @@ class Callers:
 
     # -- what they ask -----------------------------------------------------------------------------
 
-    async def propose(self, payload: bytes, timeout_s: float) -> tuple[Index, int, Any]:
+    async def propose(self, payload: bytes, timeout_s: float, *, deferrable: bool = False) -> tuple[Index, int, Any]:
         """See RaftDriver.propose."""
         if not 1 <= len(payload) <= PAYLOAD_BYTES_MAX:
             raise InvalidArgument(f"a command has 1 to {PAYLOAD_BYTES_MAX} bytes, this one has {len(payload)}")
@@ -107,7 +107,7 @@ class Callers:
         if waiting >= self._config.proposals_max:
             raise Exhausted(f"{waiting} proposals are waiting at the leader, which is its limit; try again later")
         now_s = self._loop.time()
-        proposal = Proposal(payload, self._loop.create_future(), timeout_s, now_s + timeout_s)
+        proposal = Proposal(payload, self._loop.create_future(), timeout_s, now_s + timeout_s, deferrable)
         self._gather(proposal, now_s)
         self._expire_by(proposal.end_s)
         try:
@@ -292,7 +292,7 @@ class Callers:
                 self._proposals[index] = proposal
                 payloads.append(proposal.payload)
         if payloads:
-            self._step(Propose(tuple(payloads)))
+            self._step(Propose(tuple(payloads), all(proposal.deferrable for proposal in new)))
 
     def _expire_by(self, end_s: float) -> None:
         """Keep one timer for all proposals, and move it only when it must fire earlier. Nearly all
@@ -350,6 +350,7 @@ class Proposal(msgspec.Struct, eq=False):
     response: asyncio.Future[tuple[Index, int, Any]]
     timeout_s: float
     end_s: float  # by the loop's clock
+    deferrable: bool
     index: Index | None = None  # None: not appended yet
     applied: bool = False
     value: Any = None  # what apply returned

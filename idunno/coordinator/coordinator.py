@@ -41,6 +41,8 @@ from idunno.coordinator.state_machine.alias_owners import check_aliases
 from idunno.coordinator.state_machine.length_limits import check_lengths
 from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
+from idunno.coordinator.state_machine.schema.names import is_output_name
 from idunno.coordinator.state_machine.schema.results import convert
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import A, Actor, Call, Method, Peers, Q, left_s
@@ -67,6 +69,14 @@ def is_idempotent(command: c.Command, request: str) -> bool:
     """Whether this command, under this request id, may be proposed a second time when the result of
     the first attempt is unknown."""
     return bool(request) or not isinstance(command, NEEDS_REQUEST_ID)
+
+
+def is_deferrable(command: c.Command) -> bool:
+    """Whether this is a command that each task causes. A node that depends on one of these makes a
+    consistent read first, so learners may get them late (decision 99)."""
+    if isinstance(command, c.BeginPut):
+        return is_output_name(command.name)
+    return isinstance(command, c.CompleteTask | CompleteSplit)
 
 
 class Coordinator:
@@ -145,7 +155,8 @@ class Coordinator:
             timeout_s = _remaining_s(end_s)
         key = actor.key if self.machine.roster.machine_version >= 7 else ""
         entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command, key)
-        index, copies, applied = await self.driver.propose(c.encode_entry(entry), timeout_s)
+        payload = c.encode_entry(entry)
+        index, copies, applied = await self.driver.propose(payload, timeout_s, deferrable=is_deferrable(command))
         if not isinstance(applied, Applied):
             raise InternalError(f"entry {index} was applied by something that is not a state machine: {applied!r:.80}")
         if applied.error is not None:

@@ -90,7 +90,10 @@ class CoordinatorService:
         return msgspec.structs.replace(done, result=msgspec.to_builtins(done.result, builtin_types=(bytes,)))
 
     async def _read_index(self, call: Call[m.ReadIndex]) -> m.ReadIndexResponse:
-        return await self._coordinator.read_index_here(call.remaining_s())
+        response = await self._coordinator.read_index_here(call.remaining_s())
+        if call.peer.node is not None:
+            self._coordinator.driver.hurry(call.peer.node)
+        return response
 
     # -- joining -----------------------------------------------------------------------------------
 

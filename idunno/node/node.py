@@ -349,7 +349,7 @@ class Node(AdminParts):
             # Sorted, because a set of strings has another order in each process.
             for node in sorted(self.driver.voters - {self.me}):
                 self.peers.keep_ready(node, Lane.CONSENSUS)
-            await asyncio.sleep(until_beat_s(KEEP_CONNECTED_S))
+            await asyncio.sleep(until_beat_s(self.slowdown * KEEP_CONNECTED_S))
 
     def _member_changed(self, changed: Changed) -> None:
         member = changed.member

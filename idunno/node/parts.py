@@ -72,6 +72,7 @@ from idunno.node.services.user_code import UserCode
 from idunno.node.services.worker_check import WorkerCheck
 from idunno.node.system.clocks import Clocks
 from idunno.node.system.context import NodeContext
+from idunno.node.system.crowding import slowdown
 from idunno.node.system.loop_delay import LoopDelay
 from idunno.sandbox.host.memory_guard import reserve_of
 from idunno.scheduler.core.common.config import SchedulerConfig
@@ -112,6 +113,9 @@ class Parts:
         self.config, self.platform = config, platform
         self.me, self.boot = platform.identity.node, platform.boot
         self.disk = platform.disk
+        addresses = [member.address for member in platform.remembered.members]
+        self.slowdown = slowdown(config.address, addresses, platform.cores)
+        """The factor for timers; above 1 on a crowded machine."""
         self.problem = ""
         """The reason why this node cannot continue; "" while it can."""
         self.failed = asyncio.Event()
@@ -142,12 +146,13 @@ class Parts:
         self.applier = applier = Applier(self.machine)
         self.small = SmallStore(self.disk, self.platform.offload)
         self.small_copies = SmallCopies(me, self.small, self.peers, self.server)
+        raft = RaftConfig(snapshot_entries=config.snapshot_entries, keep_entries=config.snapshot_entries // 5)
         self.driver = RaftDriver(
             me,
             platform.log_disk,
             send=lambda to, message: self.vouching.send(to, message),
             apply=applier,
-            config=RaftConfig(snapshot_entries=config.snapshot_entries, keep_entries=config.snapshot_entries // 5),
+            config=raft.slowed(self.slowdown),
             rng=rng,
             voters=[member.node for member in remembered.members if member.voter],
             members=[member.node for member in remembered.members],
@@ -187,7 +192,7 @@ class Parts:
         self.keys = ClusterKeys(held, sealer, opener, self.disk, self.server)
         self.membership = Membership(
             Self(me, config.name, config.address, self.boot),
-            SwimConfig(),
+            SwimConfig().slowed(self.slowdown),
             rng,
             sealer.seal,
             opener.open,
@@ -234,7 +239,9 @@ class Parts:
             move_volumes=lambda node, timeout_s: self.volume_moves.move_all_from(node, timeout_s),
         )
         NodePauses(self.coordinator, self.server)
-        self.early_failures = EarlyFailureDetector(self.membership.view, lambda: asyncio.get_running_loop().time())
+        self.early_failures = EarlyFailureDetector(
+            self.membership.view, lambda: asyncio.get_running_loop().time(), self.slowdown
+        )
         stalled = StalledFollowers(
             self.early_failures.view,
             lambda: self.driver.followers(),
@@ -349,6 +356,7 @@ class Parts:
             self.server.register(STOP_NODE, self._on_exit)
             certificate = HttpCertificate(self.context, held, lambda: self.keys.ca_key_pem, self.known)
             self.serving = Serving(self.context, config, platform, self.agent, certificate)
+            self.serving.gateway.starts_ahead = self.slowdown == 1
             self.serving.gateway.on_failed_requests = self.model_logs.requests.add
             self.accuracy = AccuracyService(self.context, self.serving)
             WorkerCheck(self.context)

@@ -48,7 +48,7 @@ def _pause_s(node: Node) -> float:
     """The pause until the loop delay is checked again."""
     if node.driver.busy_with_snapshot:
         return SNAPSHOT_S
-    return BUSY_S if node.datanode.busy else IDLE_S
+    return BUSY_S if node.datanode.busy else node.slowdown * IDLE_S
 
 
 async def run_node(

@@ -1,7 +1,7 @@
 # The settings of consensus, each with its unit and reason.
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from idunno.base.errors import InvalidArgument
 
@@ -89,6 +89,15 @@ class RaftConfig:
     def election_ms_max(self) -> int:
         """The longest silence after which a follower stands for election."""
         return self.election_timeout_ms + self.election_spread_ms
+
+    def slowed(self, factor: int) -> RaftConfig:
+        """With elections that many times later. Heartbeats stay, since others may not be slowed."""
+        return replace(
+            self,
+            election_timeout_ms=factor * self.election_timeout_ms,
+            election_spread_ms=factor * self.election_spread_ms,
+            lost_leader_spread_ms=factor * self.lost_leader_spread_ms,
+        )
 
     def __post_init__(self) -> None:
         if self.heartbeat_ms < 1 or self.election_timeout_ms < 3 * self.heartbeat_ms:

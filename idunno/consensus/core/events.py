@@ -56,9 +56,16 @@ class Persisted(_Value, frozen=True):
 
 class Propose(_Value, frozen=True):
     """Append these payloads. This is allowed only while `accepts_proposals`. The first gets index
-    `terms.last + 1`."""
+    `terms.last + 1`. `deferrable`: learners may get them late (learner_turns.py)."""
 
     payloads: tuple[bytes, ...]
+    deferrable: bool = False
+
+
+class Hurry(_Value, frozen=True):
+    """A read at `node` waits for what is committed."""
+
+    node: NodeId
 
 
 class Read(_Value, frozen=True):
@@ -136,6 +143,7 @@ Input: TypeAlias = (
     | Received
     | Persisted
     | Propose
+    | Hurry
     | Read
     | PeerLost
     | Transfer

@@ -88,6 +88,7 @@ class AppendResponse(msgspec.Struct, frozen=True, tag="appended"):
     round: int
     hint_index: Index = Index(0)
     hint_term: Term = Term(0)
+    patient: bool = False  # the sender expects long pauses between appends (learner_turns.py)
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, tag="timeout-now"):

@@ -30,6 +30,10 @@ class Progress:
     # (last index, bytes) of appends in progress.
     inflight: deque[tuple[int, int]] = field(default_factory=deque)
     inflight_bytes: int = 0
+    # For a learner that takes turns (learner_turns.py):
+    patient: bool = False  # it expects long pauses
+    wanted: int = 0  # a read there waits for this entry
+    turn_end: int = 0  # where the log ended at its last turn
 
     def may_send(self, config: RaftConfig) -> bool:
         if self.installing:

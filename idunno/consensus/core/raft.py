@@ -29,6 +29,7 @@ from idunno.consensus.core.events import (
     Doubted,
     Halt,
     HardState,
+    Hurry,
     Input,
     InstallAnswered,
     Installed,
@@ -51,6 +52,7 @@ from idunno.consensus.core.events import (
     Tick,
     Transfer,
 )
+from idunno.consensus.core.learner_turns import LearnerTurns, has_turns, patience_ms
 from idunno.consensus.core.messages import (
     APPEND_BYTES_MAX,
     APPEND_ENTRIES_MAX,
@@ -101,6 +103,7 @@ class Raft:
         self.role, self.commit = RaftRole.FOLLOWER, Index(max(terms.base, commit))
         self.leader: NodeId | None = None
         self.peers: dict[NodeId, Progress] = {}  # on a leader: every other voter and learner
+        self.turns = LearnerTurns(config)
         self.synced = terms.last  # how far this node's own log is durable
         self.halted = False
         self.copying = False  # while halted: see Copy
@@ -179,8 +182,8 @@ class Raft:
         unanswered."""
         voters = self.named.now
         found = 1 if self.me in voters else 0
-        for node, p in self.peers.items():
-            if p.unanswered <= heartbeats and node in voters:
+        for node in voters:
+            if (p := self.peers.get(node)) is not None and p.unanswered <= heartbeats:
                 found += 1
         return found
 
@@ -196,11 +199,13 @@ class Raft:
                 self._persisted(event.seq)
             case Propose():
                 assert self.accepts_proposals, f"proposed to a {self.role.value}"
-                self._append_own(event.payloads)
+                self._append_own(event.payloads, deferrable=event.deferrable)
             case Read(read):
                 self._read(read)
             case Tick():
                 self._tick()
+            case Hurry(node):
+                self._hurry(node)
             case PeerLost(node):
                 self._peer_lost(node)
             case Transfer():
@@ -283,7 +288,7 @@ class Raft:
         if self._notice_ms is not None and self._now >= self._notice_ms:
             self._notice_ms = None
             for node, p in self.peers.items():
-                if min(self.commit, p.match) > p.commit_sent:
+                if self.turns.needs_notice(node, p, self.commit):
                     self._heartbeat(node, p, notice=True)
         if self._reads.ask_all_ms is not None and self._now >= self._reads.ask_all_ms:
             self._reads.ask_all_ms = None
@@ -295,11 +300,16 @@ class Raft:
                 self._follow(self.term, None)
                 return
             rests = self._rests()
-            for p in self.peers.values():
+            for p in self._prompt_peers().values():
                 p.unanswered += 1
             if not rests:
                 self._reads.heartbeat()
                 self._heartbeat_all()
+            self._give_turns()
+
+    def _prompt_peers(self) -> dict[NodeId, Progress]:
+        """The followers that do not take turns."""
+        return {node: p for node, p in self.peers.items() if node not in self.turns.places}
 
     def _rests(self) -> bool:
         """Whether to leave out this heartbeat. It still counts as unanswered, so the next one is
@@ -311,7 +321,7 @@ class Raft:
             self._still_heartbeats >= config.rest_after_heartbeats
             and config.election_timeout_ms >= 6 * config.heartbeat_ms
             and self._reads.in_flight is None
-            and all(p.unanswered == 0 and p.match == p.commit_sent == last for p in self.peers.values())
+            and all(p.unanswered == 0 and p.match == p.commit_sent == last for p in self._prompt_peers().values())
         )
 
     # -- elections (3.4, 4.2.3, 9.6, 3.10) ---------------------------------------------------------
@@ -319,6 +329,11 @@ class Raft:
     def _restart_election_timer(self) -> None:
         spread = self._rng.randrange(self.config.election_spread_ms)
         self._election_ms = self._now + self.config.election_timeout_ms + spread
+        if self._is_patient():
+            self._election_ms += patience_ms(self.config)
+
+    def _is_patient(self) -> bool:
+        return has_turns(self.voters, self.members) and self.me not in self.voters and not self._may_stand()
 
     def _may_stand(self) -> bool:
         """4.2.2: a voter may also stand if its removal is not known to be committed. Perhaps no
@@ -333,6 +348,8 @@ class Raft:
         return self.leader is not None and self._now - self._heard_ms < self.config.election_timeout_ms
 
     def _peer_lost(self, node: NodeId) -> None:
+        if (p := self.peers.get(node)) is not None:
+            p.patient = False  # its next process waits to hear of a leader
         if node == self.leader:
             self.leader = None
             self._election_ms = self._now + self._rng.randrange(self.config.lost_leader_spread_ms)
@@ -418,6 +435,7 @@ class Raft:
         last = self.terms.last
         others = sorted((self.voters | self.members) - {self.me})
         self.peers = {node: Progress(next=last + 1) for node in others}
+        self.turns.arrange(self.voters, self.members)
         self._heartbeat_ms = self._now + self.config.heartbeat_ms
         self._term_start = last + 1
         # 6.4 and the erratum: nothing is known to be committed before an entry of this leader's own
@@ -442,9 +460,11 @@ class Raft:
 
     # -- replication, the leader's side (3.5, 10.2.1) ----------------------------------------------
 
-    def _append_own(self, payloads: tuple[bytes, ...]) -> None:
+    def _append_own(self, payloads: tuple[bytes, ...], *, deferrable: bool = False) -> None:
         first = Index(self.terms.last + 1)
         self.terms.extend(self.term, [len(payload) for payload in payloads])
+        if not deferrable:
+            self.turns.urgent = self.terms.last
         for at, voters in named_in(payloads).items():
             self.named.append(first + at, voters)
             self._meet_peers()  # 4.1: new voters count as soon as they are in the log
@@ -456,7 +476,8 @@ class Raft:
         if p.next <= self.terms.base and not p.installing:
             p.installing = True
             self._out.append(SendSnapshot(node, self.term))
-        while p.next <= self.terms.last and p.may_send(self.config):
+        due = self.turns.due(node, p, self.terms.last)
+        while p.next <= due and p.may_send(self.config):
             prev_term = self.terms.term(p.next - 1)
             assert prev_term is not None
             first = Index(p.next)
@@ -483,8 +504,33 @@ class Raft:
 
     def _heartbeat_all(self) -> None:
         append: Append | None = None
-        for node, p in self.peers.items():
+        for node, p in self._prompt_peers().items():
             append = self._heartbeat(node, p, like=append)
+
+    def _give_turns(self) -> None:
+        self.turns.beat()
+        for node, p in self.peers.items():
+            if node not in self.turns.places:
+                continue
+            is_turn = self.turns.is_turn(node, p)
+            if is_turn or p.unanswered:  # its silence counts from the first turn that it misses
+                p.unanswered += 1
+            if is_turn:
+                p.turn_end = self.terms.last
+                self._update(node, p)
+
+    def _hurry(self, node: NodeId) -> None:
+        p = self.peers.get(node)
+        if p is not None and node in self.turns.places and p.wanted < self.commit:
+            p.wanted = self.commit
+            self._update(node, p)
+
+    def _update(self, node: NodeId, p: Progress) -> None:
+        """Send the entries that are due, or else a heartbeat."""
+        outputs = len(self._out)
+        self._replicate(node, p)
+        if len(self._out) == outputs:
+            self._heartbeat(node, p)
 
     def _heeded(self, sender: NodeId, counts: bool, *, less: bool = False, index: Index = _NONE) -> Progress | None:
         """What is known of the sender of a response. None: this node is not the leader any more, or
@@ -508,6 +554,7 @@ class Raft:
                 p.round = response.round
             if self._reads.answered is not None and sender in self.voters:
                 self._reads.heard(sender, self._others_needed())
+        p.patient = response.patient
         if response.ok:
             p.acknowledged(response.index)
             p.installing = p.installing and p.next <= self.terms.base
@@ -519,7 +566,7 @@ class Raft:
                 return
         if p.next <= self.terms.last:
             self._replicate(sender, p)
-        if self._notice_ms is None and min(self.commit, p.match) > p.commit_sent:
+        if self._notice_ms is None and self.turns.needs_notice(sender, p, self.commit):
             self._notice_ms = self._now + self.config.commit_notice_ms
         if self._reads.in_flight is not None:
             self._finish_reads()
@@ -537,7 +584,7 @@ class Raft:
         # it.
         if index > self.commit and self.terms.term(index) == self.term:
             self._commit_to(index)
-            if self._notice_ms is None and any(min(index, p.match) > p.commit_sent for p in self.peers.values()):
+            if self._notice_ms is None and any(self.turns.needs_notice(*peer, index) for peer in self.peers.items()):
                 self._notice_ms = self._now + self.config.commit_notice_ms
             if self._reads.waiting:
                 self._begin_reads()
@@ -563,6 +610,7 @@ class Raft:
                 self.peers[node] = Progress(next=self.terms.last + 1)
                 self._heartbeat(node, self.peers[node])
             self.peers = {node: p for node, p in self.peers.items() if node in wanted}
+            self.turns.arrange(self.voters, self.members)
 
     # -- replication, the follower's side (3.5) ----------------------------------------------------
 
@@ -592,11 +640,13 @@ class Raft:
         last = append.prev_index + len(append.entries)
         if new:
             first = Index(last - len(new) + 1)
-            response = AppendResponse(self.term, True, Index(last), append.round)
-            self._persist(Send(sender, response), first=first, entries=new)
+            self._persist(Send(sender, self._acknowledgement(last, append)), first=first, entries=new)
         elif not append.notice:
-            self._respond(sender, AppendResponse(self.term, True, Index(min(last, self.synced)), append.round))
+            self._respond(sender, self._acknowledgement(min(last, self.synced), append))
         self._commit_to(min(append.commit, last))
+
+    def _acknowledgement(self, index: int, append: Append) -> AppendResponse:
+        return AppendResponse(self.term, True, Index(index), append.round, patient=self._is_patient())
 
     def _use_up_vote(self, leader: NodeId) -> None:
         """This node's log is an old one. So it may have voted in this term, and have forgotten
@@ -709,7 +759,7 @@ class Raft:
         self._reads.ask_all_ms = self._now + self.config.read_wait_ms
         append: Append | None = None
         for node, p in self.peers.items():
-            if node in quick or min(self.commit, p.match) > p.commit_sent:
+            if node in quick or self.turns.needs_notice(node, p, self.commit):
                 append = self._heartbeat(node, p, like=append)
 
     def _finish_reads(self) -> None:

@@ -111,7 +111,7 @@ class Elector:
             and (seen := followers.get(record.node)) is not None
             and not seen.installing
             and seen.silent_ms <= RESPONDS_MS
-            and seen.match >= mark
+            and seen.match + seen.deferred >= mark
             and retry_at_s.get(record.node, 0.0) <= now_s
         }
         silent = {node for node, seen in followers.items() if node in voters and seen.silent_ms >= self._silent_ms}

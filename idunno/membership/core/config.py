@@ -65,6 +65,11 @@ class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
     """How many records are kept. It is twice the largest cluster that is simulated; more are a
     mistake."""
 
+    def slowed(self, factor: int) -> SwimConfig:
+        """With all times that many times longer, except the one that delays a node's exit."""
+        names = [name for name in self.__struct_fields__ if name.endswith("_ms") and name != "announce_ms"]
+        return msgspec.structs.replace(self, **{name: factor * getattr(self, name) for name in names})
+
     def __post_init__(self) -> None:
         if not 0 < self.retry_ms <= self.tcp_ms < self.probe_ms <= self.period_ms:
             raise InvalidArgument(

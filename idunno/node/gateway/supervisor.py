@@ -5,7 +5,7 @@
 # Rule 2: the node's loop never waits for the gateway. The newest unsent state of each model and
 #         channel is sent when there is room.
 # Rule 3: the first gateway is started when there is a model, or a client connects. A cluster that
-#         only stores files needs none.
+#         only stores files needs none. On a crowded machine it waits for the first request.
 # Rule 4: an old gateway is gone before the next one gets the channels.
 # Rule 5: until the node has caught up, its state machine is stale. The gateway is sent no key,
 #         route or channel, and refuses requests (gateway/protocols/common/starting.py).
@@ -24,7 +24,7 @@ import msgspec
 from idunno.base.errors import CATCHING_UP, DeadlineExceeded, DecodeError, Exhausted, NotReady, Unavailable
 from idunno.base.ids import Index
 from idunno.base.os_errors import reason
-from idunno.base.tasks import Tasks
+from idunno.base.tasks import Tasks, is_set_within
 from idunno.coordinator.state_machine.alias_owners import clashes
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, Effect, ModelChanged, RosterChanged
@@ -139,7 +139,9 @@ class GatewaySupervisor:
         # The batches sent to the gateway, by id.
         self._pending_batches: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
         self._last_batch_id, self._last_message_s = 0, 0.0
-        self._start_requested = asyncio.Event()
+        self.starts_ahead = True
+        """Whether a model is reason enough to start the gateway."""
+        self._start_requested, self._has_started = asyncio.Event(), asyncio.Event()
         self._is_caught_up = False
         self._readiness = Readiness()
         self._stopping, self._drained = asyncio.Event(), asyncio.Event()
@@ -151,7 +153,7 @@ class GatewaySupervisor:
         self._sockets, self._listen = sockets, listen or self._listen
         self._channels.listener = self
         if self._machine.registry.models() or self._machine.applications.each():
-            self._start_requested.set()
+            self._start_ahead()
         self._tasks.begin(self._keep_running(), "gateway")
 
     def caught_up(self) -> None:
@@ -204,10 +206,10 @@ class GatewaySupervisor:
 
     def follow(self, index: Index, effect: Effect) -> None:
         if isinstance(effect, ModelChanged):
-            self._start_requested.set()
+            self._start_ahead()
             self.route_changed(effect.model)
         elif isinstance(effect, ApplicationChanged):
-            self._start_requested.set()
+            self._start_ahead()
             self._unsent_applications[effect.name], self._routes_due = None, True
             self._sync_soon()
         elif isinstance(effect, RosterChanged):
@@ -232,6 +234,9 @@ class GatewaySupervisor:
     async def send_batch(self, batch: Predict, data: bytes, timeout_s: float) -> tuple[Predicted, bytes]:
         """Send a batch to a process of this node. Raises Exhausted, NotReady, DeadlineExceeded."""
         self.check_caught_up()
+        if not (self.starts_ahead or self._has_started.is_set() or self._stopping.is_set()):
+            self._start_requested.set()
+            await is_set_within(self._has_started, min(START_S, timeout_s))
         model = batch.model
         # A stream stays here. `wake` is a second round: no other node had the model loaded.
         if self._stopping.is_set() and not (batch.node or batch.wake):
@@ -289,7 +294,7 @@ class GatewaySupervisor:
     # -- called by the channels --------------------------------------------------------------------
 
     def channel_opened(self, channel: ProcessChannel) -> None:
-        self._start_requested.set()
+        self._start_ahead()
         self._unsent_channels[channel.number] = channel
         self.route_changed(channel.model)
 
@@ -313,6 +318,10 @@ class GatewaySupervisor:
         self._draining.discard(channel.number)
 
     # -- the process -------------------------------------------------------------------------------
+
+    def _start_ahead(self) -> None:
+        if self.starts_ahead:
+            self._start_requested.set()
 
     async def _keep_running(self) -> None:
         loop, backoff_s = asyncio.get_running_loop(), RESTART_S
@@ -356,6 +365,7 @@ class GatewaySupervisor:
             self._unsent_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
             self._routes_due, self._clashes = True, None
             self.sync()
+            self._has_started.set()
             return await process.ended()
         finally:
             self._packets = None

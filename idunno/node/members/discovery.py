@@ -32,6 +32,9 @@ log = logging.getLogger("idunno.node")
 SEED_S: Final = 5.0
 MEET_S: Final = 2.0
 """A node that starts has usually caught up within this time, and then asks no other node."""
+MEET_CALLS: Final = 100
+"""The calls of all nodes in one round. Each may need a TLS handshake, and thousands of those would
+keep a cluster from electing a leader."""
 AGAIN_S: Final = 1.0
 """The pause between two attempts. A process takes seconds to start."""
 
@@ -73,8 +76,8 @@ async def meet_newcomers(
         alone += 1
         if known.is_caught_up and alone == 1:
             continue  # an election takes a second
-        for member in known.members():
-            if member.node == me or has_leader():
+        for member in members_to_ask(known.members(), me, alone):
+            if has_leader():
                 continue
             try:
                 response = await peers.to(member.node).call(KNOWN_MEMBERS, Empty(), timeout_s=MEET_S)
@@ -84,6 +87,16 @@ async def meet_newcomers(
             if known.meet_newcomers(response.members):
                 log.info("met new members", extra={"told_by": member.name})
                 learned()
+
+
+def members_to_ask(members: list[MemberAddress], me: NodeId, round_: int) -> list[MemberAddress]:
+    """This node's share of MEET_CALLS: all others in a small cluster, or else the next few."""
+    others = [member for member in members if member.node != me]
+    count = max(1, MEET_CALLS // (len(others) + 1))
+    if count >= len(others):
+        return others
+    others.sort(key=lambda member: (member.node < me, member.node))
+    return [others[(round_ * count + step) % len(others)] for step in range(count)]
 
 
 async def ask_seed(seed: str, client_tls: SSLContext | None, known: MemberDirectory) -> bool:

@@ -33,7 +33,8 @@ class _Evidence(msgspec.Struct, frozen=True):
 class EarlyFailureDetector:
     """Adds early failures to the members that the detector's `view` returns."""
 
-    def __init__(self, view: Callable[[], list[MemberView]], now_s: Callable[[], float]) -> None:
+    def __init__(self, view: Callable[[], list[MemberView]], now_s: Callable[[], float], slowdown: int = 1) -> None:
+        self._holds_s = slowdown * HOLDS_S
         self._detector, self._now_s = view, now_s
         self._evidence: dict[NodeId, _Evidence] = {}  # at most one for each member
 
@@ -59,7 +60,7 @@ class EarlyFailureDetector:
         for member in self._detector():
             if member.node == node and member.state in ("active", "suspicious"):
                 known = self._evidence.get(node)
-                self._evidence[node] = _Evidence(member.boot, self._now_s() + HOLDS_S, states, reason)
+                self._evidence[node] = _Evidence(member.boot, self._now_s() + self._holds_s, states, reason)
                 return known is None or (known.boot, known.reason) != (member.boot, reason)
         return False
 

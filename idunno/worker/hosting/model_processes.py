@@ -86,7 +86,7 @@ class ModelProcesses:
 
     def maximum(self, now_ms: int) -> int:
         """The number of processes that fill the worker's cores, or that model.toml allows."""
-        if self.is_single or self._volumes.is_needed(self._key):
+        if self.is_single or self._cores.slots == 1 or self._volumes.is_needed(self._key):
             return 1
         runner, is_due = self._main, not self._cores_used or now_ms >= self._cores_at_ms + MEASURE_MS
         if not self._cores.threads and runner is not None and self.count == 1 and runner.alive and is_due:

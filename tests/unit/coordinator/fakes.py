@@ -35,7 +35,10 @@ class FakeDriver:
     def is_leader(self) -> bool:
         return self.leader == self.me
 
-    async def propose(self, payload: bytes, timeout_s: float) -> tuple[Index, int, Any]:
+    def hurry(self, node: str) -> None:
+        pass
+
+    async def propose(self, payload: bytes, timeout_s: float, *, deferrable: bool = False) -> tuple[Index, int, Any]:
         if not self.is_leader:
             raise NotLeader(f"{self.me} does not lead")
         trouble = self.cluster.trouble.pop(0) if self.cluster.trouble else None

@@ -57,6 +57,11 @@ def output_name(job: str, task: int) -> str:
     return f"{job_directory(job)}output/{task:06d}.jsonl"
 
 
+def is_output_name(name: str) -> bool:
+    """Whether this is the name of a task's output."""
+    return name.startswith(JOBS) and "/output/" in name
+
+
 def lines_name(job: str, task: int | None = None) -> str:
     """The name of a task's columnar output as JSON Lines. Without `task`: their directory."""
     return f"{job_directory(job)}lines/" + ("" if task is None else f"{task:06d}.jsonl")

@@ -33,7 +33,7 @@ class VoteNotSynced(Raft):
 class NoNoOp(Raft):
     """Planted: a new leader takes what it knows to be committed for all that is (6.4)."""
 
-    def _append_own(self, payloads: tuple[bytes, ...]) -> None:
+    def _append_own(self, payloads: tuple[bytes, ...], *, deferrable: bool = False) -> None:
         if payloads == (b"",):
             self._term_start = 0
         else:
