@@ -202,6 +202,21 @@ async def test_a_batch_is_served_or_fails_with_its_gateway(monkeypatch: pytest.M
             await asking
 
 
+async def test_on_a_crowded_machine_the_first_batch_starts_the_gateway() -> None:
+    w = World(None)
+    w.process.starts_ahead = False
+    w.process.start([])
+    w.process.caught_up()
+    w.process.follow(Index(1), ModelChanged("m"))
+    w.load()
+    assert not w.process.is_needed
+    asking = asyncio.create_task(w.process.send_batch(Predict(0, "m", 1, b"question"), b"", 20.0))
+    await next_kind(w, ChannelOpened)
+    w.gateways.say(Predicted((await next_kind(w, Predict)).id, b"answer"))
+    assert (await asking)[0].response == b"answer"
+    await w.process.stop()
+
+
 async def test_no_answer_is_lost_when_the_gateway_is_slow_to_read(monkeypatch: pytest.MonkeyPatch) -> None:
     async with world(monkeypatch) as w:
         await next_kind(w, Routes)

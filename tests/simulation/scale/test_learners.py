@@ -1,0 +1,60 @@
+"""Whole nodes in a cluster so large that its learners take turns."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from idunno.consensus.core.learner_turns import MEMBERS_MIN
+from idunno.node import parts
+from tests.simulation.machine import Machine
+from tests.simulation.scenario import Cluster, mixed
+from tests.simulation.scenarios.support import node_of, tell
+from tests.support.seeds import seeds
+
+NODES = MEMBERS_MIN + 1
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+def test_all_promises_hold_under_faults(seed: int) -> None:
+    assert mixed(f"learners {seed}", nodes=NODES, seconds=12).done["submit"]
+
+
+def test_a_read_through_a_learner_does_not_wait_for_its_turn() -> None:
+    async def story(cluster: Cluster) -> None:
+        world = cluster.world
+        driver = node_of(await world.has_leader()).driver
+
+        def lagging() -> list[Machine]:
+            seen = driver.followers().items()
+            return [world.machine(world.name(node)) for node, one in seen if one.deferred and one.match < driver.commit]
+
+        async def read() -> None:
+            await world.until(lagging, "a learner that lacks results", 60.0)
+            learner, committed = lagging()[0], driver.commit
+            machine = await world.inside(learner.name, lambda: node_of(learner).coordinator.read(0.05))
+            assert machine.index >= committed
+
+        for _ in range(10):
+            await read()
+
+    tell("reads through learners", story, nodes=NODES, jobs=True)
+
+
+@pytest.mark.parametrize("slowdown", [1, 5])
+def test_learners_replace_three_killed_voters(slowdown: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(parts, "slowdown", lambda *_: slowdown)
+
+    async def story(cluster: Cluster) -> None:
+        world = cluster.world
+        await asyncio.sleep(3.0)
+        leader = node_of(await world.has_leader())
+        killed = [leader.me, *sorted(leader.driver.voters - {leader.me})[:2]]
+        cluster.checkers.disturb(world.scheduler.now, world.scheduler.now + 10.0)
+        world.kill(*map(world.name, killed))
+        driver = node_of(await world.has_leader(2.0)).driver
+        await world.until(lambda: driver.voters.isdisjoint(killed), "new voters", 90.0)
+        assert len(driver.voters) == 7
+
+    tell("voters of a large cluster", story, nodes=NODES, jobs=True)
