@@ -259,3 +259,16 @@ def sync_file_system(directory: str) -> None:
     with closing_descriptor(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as descriptor:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def read_kernel_file(path: str) -> bytes:
+    """A small file of /proc or /sys, without the cost of a file object. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        content = piece = os.read(descriptor, mmap.PAGESIZE)
+        while len(piece) == mmap.PAGESIZE:
+            piece = os.read(descriptor, mmap.PAGESIZE)
+            content += piece
+        return content
+    finally:
+        os.close(descriptor)

@@ -27,6 +27,7 @@ from idunno.consensus.core.events import (
     Received,
     SetMembers,
 )
+from idunno.consensus.core.learner_turns import patience_ms
 from idunno.consensus.core.messages import RaftMessage
 from idunno.consensus.core.raft import Raft
 from idunno.consensus.core.voters import Voters
@@ -223,6 +224,11 @@ class RaftDriver:
             deferred = last - max(p.match, core.turns.due(node, p, last))
             views[node] = FollowerView(Index(p.match), p.unanswered * self.config.heartbeat_ms, p.installing, deferred)
         return views
+
+    @property
+    def delay_ms(self) -> int:
+        """How long this node may go without news of deferrable entries."""
+        return patience_ms(self.config) if self._replica is not None and self._replica.core.is_patient() else 0
 
     def takes_turns(self, node: NodeId) -> bool:
         """On a leader: whether `node` is a learner of a large cluster."""

@@ -49,7 +49,7 @@ class AdminParts(Parts):
         )
         if self.serving is not None:
             report.address_problems = self.serving.problems
-        self.health = HealthExchange(self.context, report)
+        self.health = HealthExchange(self.context, report, self.slowdown)
         self.scheduler.applications.why_unhealthy = partial(why_unhealthy, self.context)
         statuses = StatusService(
             self.context,

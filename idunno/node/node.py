@@ -154,7 +154,7 @@ class Node(AdminParts):
         if self.streams is not None:
             self.streams.keeper.start()
             self._to_stop.add("streams", self.streams.keeper.stop)
-        self._tasks.begin(self.clocks.watch(), "clocks")
+        self._tasks.begin(self.clocks.watch(self.slowdown), "clocks")
         self._tasks.begin(self._introduce(), "introduce")
         meeting = meet_newcomers(
             self.me,

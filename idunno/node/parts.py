@@ -276,6 +276,7 @@ class Parts:
             stalled.view,
             SchedulerConfig(scheduler_works=config.scheduler_works),
             ResultConverter(self.coordinator, stored, platform.offload),
+            delay_ms=lambda: self.driver.delay_ms,
         )
         self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
         devices = tuple(gpu.device for gpu in platform.gpus)

@@ -100,7 +100,7 @@ async def run_node(
         loop.add_reader(0, read)
     loop.add_signal_handler(signal.SIGHUP, lambda: log.warning("hangup: the node keeps running"))
     tasks = Tasks()
-    tasks.begin(follow_folder(directory), "folder of models")
+    tasks.begin(follow_folder(directory, lambda: node.slowdown), "folder of models")
     tasks.begin(_keep_trimming(), "return of free memory")
     while True:
         node = Node(config, real_platform(directory, config, identity, tail), seed)

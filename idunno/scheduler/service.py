@@ -58,9 +58,11 @@ class SchedulerService:
         members: Callable[[], list[MemberView]],
         config: SchedulerConfig | None = None,
         converter: ResultConverter | None = None,
+        delay_ms: Callable[[], int] = int,
     ) -> None:
         self._cluster, self._me, self._members = cluster, me, members
         self._config = config if config is not None else SchedulerConfig()
+        self._delay_ms = delay_ms  # how late this node may learn of results
         self._window, self._converter = RateWindow(), converter
         self._waiters = Waiters(self._config.waiters_max)
         self._leading: SchedulerLeader | None = None
@@ -107,14 +109,14 @@ class SchedulerService:
         leading = self._leading
         for effect in effects:
             match effect:
-                case TaskCompleted(job, task, model, queries, at_ms, node, errors):
-                    self._window.completed(model, queries, at_ms, clock_ms)
+                case TaskCompleted():
+                    self._window.completed(effect.model, effect.queries, effect.at_ms, clock_ms)
                     if leading is not None:
-                        leading.task_completed(job, task, node, queries, errors)
-                case JobChanged(job, task):
-                    self._job_changed(job)
+                        leading.task_completed(effect.job, effect.task, effect.node, effect.queries, effect.errors)
+                case JobChanged():
+                    self._job_changed(effect.job)
                     if leading is not None:
-                        leading.job_changed(job, task)
+                        leading.job_changed(effect.job, effect.task)
                 case ModelChanged(model):
                     self._update_backlog(model)
                     self._waiters.notify(f"model {model}")
@@ -200,7 +202,7 @@ class SchedulerService:
 
     def job_rates(self) -> dict[str, float]:
         """Queries/s of each model's jobs over the last 10 s. Every node knows them."""
-        return self._window.rates(self._clock_ms())
+        return self._window.rates(self._clock_ms(), self._delay_ms())
 
     def rates(self) -> dict[str, float]:
         """Queries/s of each model over the last 10 s. Only the leader knows those of requests."""

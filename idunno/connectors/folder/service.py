@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -24,7 +25,7 @@ AGAIN_S: Final = 10.0
 """The delay before restarting a process that has exited."""
 
 
-async def follow_folder(directory: Path) -> None:
+async def follow_folder(directory: Path, slowdown: Callable[[], int] = lambda: 1) -> None:
     """Keep a watcher running for the configured folder, until cancelled."""
     folder, read_ns = "", 0
     running: asyncio.Task[None] | None = None
@@ -37,7 +38,7 @@ async def follow_folder(directory: Path) -> None:
                     await end(running)
                     running = begin(_run(directory, named), "folder of models") if named else None
                 folder, read_ns = named, changed_ns
-            await asyncio.sleep(until_beat_s(POLL_S))
+            await asyncio.sleep(until_beat_s(slowdown() * POLL_S))
     finally:
         await end(running)
 

@@ -19,8 +19,8 @@ MEMBERS_MIN: Final = 16
 """In a smaller cluster, the learners cost hardly more than the voters."""
 VOTERS_MIN: Final = 6
 """A majority of these has the four copies that an acknowledgement needs."""
-LONG_BEATS: Final = 16
-"""Heartbeats from one turn to the next: 2.4 s, a quarter of the time after which a follower counts
+LONG_BEATS: Final = 24
+"""Heartbeats from one turn to the next: 3.6 s, a third of the time after which a follower counts
 as stalled."""
 SHORT_BEATS: Final = 4
 """The same within the usual election timeout."""
@@ -35,7 +35,7 @@ def has_turns(voters: frozenset[NodeId], members: frozenset[NodeId]) -> bool:
 
 def patience_ms(config: RaftConfig) -> int:
     """How much longer than a voter such a learner believes in a silent leader."""
-    return 2 * LONG_BEATS * config.heartbeat_ms
+    return (LONG_BEATS + 2 * SHORT_BEATS) * config.heartbeat_ms
 
 
 class LearnerTurns:

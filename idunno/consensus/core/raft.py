@@ -318,7 +318,7 @@ class Raft:
         self._still_heartbeats = self._still_heartbeats + 1 if last == self._still_index else 0
         self._still_index = last
         return (
-            self._still_heartbeats >= config.rest_after_heartbeats
+            (self._still_heartbeats >= config.rest_after_heartbeats or bool(self.turns.places))
             and config.election_timeout_ms >= 6 * config.heartbeat_ms
             and self._reads.in_flight is None
             and all(p.unanswered == 0 and p.match == p.commit_sent == last for p in self._prompt_peers().values())
@@ -329,10 +329,11 @@ class Raft:
     def _restart_election_timer(self) -> None:
         spread = self._rng.randrange(self.config.election_spread_ms)
         self._election_ms = self._now + self.config.election_timeout_ms + spread
-        if self._is_patient():
+        if self.is_patient():
             self._election_ms += patience_ms(self.config)
 
-    def _is_patient(self) -> bool:
+    def is_patient(self) -> bool:
+        """Whether this node is a learner that takes turns, and so expects long pauses."""
         return has_turns(self.voters, self.members) and self.me not in self.voters and not self._may_stand()
 
     def _may_stand(self) -> bool:
@@ -646,7 +647,7 @@ class Raft:
         self._commit_to(min(append.commit, last))
 
     def _acknowledgement(self, index: int, append: Append) -> AppendResponse:
-        return AppendResponse(self.term, True, Index(index), append.round, patient=self._is_patient())
+        return AppendResponse(self.term, True, Index(index), append.round, patient=self.is_patient())
 
     def _use_up_vote(self, leader: NodeId) -> None:
         """This node's log is an old one. So it may have voted in this term, and have forgotten

@@ -44,10 +44,10 @@ class Clocks:
             self.poll()
         return self._clock.now_ms(self._machine.now_ms, steady_ms)
 
-    async def watch(self) -> None:
+    async def watch(self, slowdown: int = 1) -> None:
         while True:
             self.poll()
-            await asyncio.sleep(until_beat_s(POLL_S))
+            await asyncio.sleep(until_beat_s(slowdown * POLL_S))
 
     def poll(self) -> None:
         clocks, steady_ms = self._membership.clocks(), self._steady_ms()

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from idunno.base.descriptors import read_kernel_file
 from idunno.node.system.cores import OWN, control_groups
 
 MACHINE: Final = Path("/proc/meminfo")
@@ -54,13 +55,12 @@ class Memory:
 
 
 def _field(machine: bytes, name: bytes) -> int:
-    found = re.search(name + rb": +(\d+)", machine)
-    return int(found[1]) * 1024 if found else NONE
+    _, found, rest = machine.partition(name + b":")
+    return int(rest.split(maxsplit=1)[0]) * 1024 if found else NONE
 
 
 def _read(path: str) -> bytes:
     try:
-        with open(path, "rb", buffering=0) as file:
-            return file.read(16_384)
+        return read_kernel_file(path)
     except FileNotFoundError:  # a system without it
         return b""

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import stat
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from idunno.base.descriptors import read_kernel_file
 from idunno.base.tasks import until_beat_s
 from idunno.sandbox.child.container_usage import Usage
 from idunno.sandbox.host.folders import stored_bytes
@@ -33,6 +35,8 @@ PRINT_WINDOW_S: Final = 10.0
 PRINTED_BYTES_MAX: Final = 20_000_000
 PRINTED_LINES_MAX: Final = 200_000
 """The limits of printed output in PRINT_WINDOW_S. A line for each batch stays below that."""
+
+_STATUS_FIELD: Final = re.compile(rb"\n(RssAnon|RssShmem|VmSwap|VmPTE|Threads):\s+(\d+)")
 
 
 class Limits(NamedTuple):
@@ -143,11 +147,10 @@ def megabytes(count: int) -> str:
 
 def _usage(pid: int) -> tuple[int, int, int]:
     """The process's CPU ticks, bytes of memory, and threads."""
-    with open(f"/proc/{pid}/stat", "rb") as file:
-        ticks = sum(map(int, file.read().rpartition(b")")[2].split()[11:13]))
-    with open(f"/proc/{pid}/status", "rb") as file:
-        status = dict(line.split(b":", 1) for line in file)
-    kilobytes = sum(int(status[name].split()[0]) for name in (b"RssAnon", b"RssShmem", b"VmSwap", b"VmPTE"))
+    times = read_kernel_file(f"/proc/{pid}/stat").rpartition(b")")[2].split()[11:13]
+    ticks = sum(map(int, times))
+    status = dict(_STATUS_FIELD.findall(read_kernel_file(f"/proc/{pid}/status")))
+    kilobytes = sum(int(status[name]) for name in (b"RssAnon", b"RssShmem", b"VmSwap", b"VmPTE"))
     return ticks, kilobytes * 1024, int(status[b"Threads"])
 
 

@@ -153,7 +153,8 @@ class WorkerCalls:
         leading.dispatch.reporting(job, task, node)
         try:
             if lease is not None and isinstance(command, CompleteTask | CompleteSplit):
-                await leading.reports.join(len(leading.dispatch.workers), lease.since_ms)
+                is_last = not leading.dispatch.queues.ready_of_job(job)
+                await leading.reports.join(len(leading.dispatch.workers), lease.since_ms, is_last=is_last)
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         except PERMANENT_ERRORS as error:
             has_backup = leading.dispatch.leave(job, task, node)

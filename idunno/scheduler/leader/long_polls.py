@@ -20,7 +20,7 @@ class Waiters:
 
     def notify(self, key: str) -> None:
         """Wake all calls that wait for `key`."""
-        if (event := self._waiting.pop(key, None)) is not None:
+        if self._count and (event := self._waiting.pop(key, None)) is not None:
             event.set()
 
     async def wait(self, key: str, timeout_s: float) -> bool:

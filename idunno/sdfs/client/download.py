@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from idunno.base.buffers import HUGE_BYTES, huge
+from idunno.base.buffers import huge
 from idunno.base.disk import Buffer
 from idunno.base.errors import Corrupt, DeadlineExceeded, Exhausted, IdunnoError, NotFound, Unavailable
 from idunno.base.ids import NodeId
@@ -115,9 +115,9 @@ async def fetch(asker: Asker, block: BlockCopies, offload: Offload, room: memory
 
 
 def _memory(size: int) -> memoryview:
-    """Memory for a block. A large one gets huge pages, from which a disk writes without a copy: a
-    get of 300 MB then took 0.85 of the CPU time."""
-    return memoryview(huge(size) if size >= HUGE_BYTES else bytearray(max(0, size)))
+    """Memory for a block. A full one gets huge pages, from which a disk writes without a copy: a
+    get of 300 MB then took 0.85 of the CPU time. For a small file they cost more than they save."""
+    return memoryview(huge(size) if size >= BLOCK_BYTES_MAX else bytearray(max(0, size)))
 
 
 class _Reading:

@@ -11,9 +11,9 @@ import os
 import select
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Final, Protocol
 
+from idunno.base.descriptors import read_kernel_file
 from idunno.base.memory_files import fix_size, memory_file
 from idunno.ipc import packets, replay_page, sample_page
 from idunno.ipc.activity import Activity
@@ -27,10 +27,11 @@ _NUMBERS: Final[Iterator[int]] = itertools.count(1)
 def allocated_bytes(pid: int) -> int:
     """A process's memory, or 0. Mapped files do not count, because the system can drop them."""
     try:
-        status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+        status = read_kernel_file(f"/proc/{pid}/status")
     except OSError:  # it has just ended, or the system has no such file
         return 0
-    return next((int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("RssAnon:")), 0)
+    _, found, rest = status.partition(b"\nRssAnon:")
+    return int(rest.split(maxsplit=1)[0]) * 1024 if found else 0
 
 
 class ProcessChannel:

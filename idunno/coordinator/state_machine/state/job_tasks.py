@@ -75,6 +75,8 @@ class JobEntry:
     @property
     def tasks(self) -> int:
         """The number of tasks, excluding void tasks."""
+        if not self.record.cuts:
+            return len(self.states)
         return len(self.states) - sum(cut.task - cut.void_from for cut in self.record.cuts)
 
     @property
@@ -86,7 +88,7 @@ class JobEntry:
         """The rows of a failed task are not pending. The last task may be smaller."""
         if (run := self.record.dataset) is not None:
             return max(0, self.ready - 1) * run.split_rows
-        size = max(cut.task_queries for cut in self.cuts)
+        size = max(cut.task_queries for cut in self.cuts) if self.record.cuts else self.task_queries
         return min(self.record.queries - self.done - self.errors, self.ready * size)
 
     def plan(self, task_queries: int) -> None:
@@ -130,7 +132,9 @@ class JobEntry:
         record = self.parts[number // PART_TASKS].get(number)
         if record is not None:
             return record
-        cut = next(cut for cut in reversed(self.cuts) if cut.task <= number)
+        cut = self.cuts[-1]
+        if number < cut.task:
+            cut = next(cut for cut in reversed(self.cuts) if cut.task <= number)
         first = cut.first + (number - cut.task) * cut.task_queries
         last = min(first + cut.task_queries, self.record.queries)
         state = self.states[number]

@@ -20,7 +20,9 @@ class Usage:
 
     def count(self, name: str, versions: Iterable[VersionRecord], sign: int) -> None:
         """Add these versions of a file (1), or take them out (-1)."""
-        size = sign * sum(record.size for record in versions)
+        size = 0
+        for record in versions:
+            size += sign * record.size
         if not name.startswith(SYSTEM):
             self.by_kind["files"] += size
         elif (job := job_of(name)) is None:

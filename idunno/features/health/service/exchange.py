@@ -55,7 +55,8 @@ async def why_unhealthy(node: NodeContext, model: str, version: int) -> str:
 class HealthExchange:
     """This node's end of the exchange."""
 
-    def __init__(self, node: NodeContext, own: OwnReport) -> None:
+    def __init__(self, node: NodeContext, own: OwnReport, slowdown: int = 1) -> None:
+        self._round_s = slowdown * ROUND_S
         self._node, self._own = node, own
         self._listed: list[Attention] = []
         self._stale_at = 0.0
@@ -107,7 +108,7 @@ class HealthExchange:
                 await self._gather(drift)
                 if drift is not None and drift.is_due():
                     tasks.begin(drift.poll(), "drift")
-            await asyncio.sleep(until_beat_s(ROUND_S))
+            await asyncio.sleep(until_beat_s(self._round_s))
 
     async def _gather(self, drift: DriftTracker | None) -> None:
         term, members = self._node.driver.term, self._node.members()

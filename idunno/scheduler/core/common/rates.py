@@ -70,9 +70,10 @@ class RateWindow:
         else:
             self._waiting_since.pop(model, None)
 
-    def rates(self, clock_ms: int) -> dict[str, float]:
-        """Queries/s of every model that completed any rows in the last 10 s."""
-        now_ms = self.machine_ms(clock_ms)
+    def rates(self, clock_ms: int, delay_ms: int = 0) -> dict[str, float]:
+        """Queries/s of every model that completed any rows in the last 10 s. `delay_ms`: for so
+        long, a lack of news is no sign that nothing was completed."""
+        now_ms = max(self._last_ms, self.machine_ms(clock_ms) - delay_ms)
         for model, sums in list(self._sums.items()):
             self._drop_old(sums, now_ms)
             if not sums:

@@ -10,13 +10,13 @@ from idunno.consensus.core.learner_turns import DEFERRED_MAX
 from idunno.consensus.core.raft import Raft
 from tests.unit.consensus.world import World
 
-SOON_MS, TURN_MS = 150, 2_400
+SOON_MS, TURN_MS = 150, 3_600
 
 
 class Released(Raft):
     """A learner as in release 0.5.0, which expects no pauses."""
 
-    def _is_patient(self) -> bool:
+    def is_patient(self) -> bool:
         return False
 
 
@@ -37,7 +37,7 @@ def behind(world: World) -> list[NodeId]:
     return [name for name, node in world.nodes.items() if len(node.applied) < len(world.chosen)]
 
 
-@pytest.mark.parametrize(("maker", "messages"), [(Raft, 1), (Released, 4)])
+@pytest.mark.parametrize(("maker", "messages"), [(Raft, 1), (Released, 6)])
 def test_a_learner_gets_one_message_a_turn_and_keeps_its_leader(maker: type[Raft], messages: int) -> None:
     world, leader = settled(maker=maker)
     for _ in range(TURN_MS // SOON_MS):
