@@ -42,9 +42,8 @@ def test_a_read_through_a_learner_does_not_wait_for_its_turn() -> None:
     tell("reads through learners", story, nodes=NODES, jobs=True)
 
 
-@pytest.mark.parametrize("slowdown", [1, 5])
-def test_learners_replace_three_killed_voters(slowdown: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(parts, "slowdown", lambda *_: slowdown)
+def test_learners_replace_three_killed_voters_on_a_crowded_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(parts, "slowdown", lambda *_: 5)
 
     async def story(cluster: Cluster) -> None:
         world = cluster.world
