@@ -140,7 +140,9 @@ class Parts:
         self.known = MemberDirectory(lambda: self.machine.roster, remembered, self.disk)
         self.server = Server(self.known.identify, name=config.name)
         self.local: Caller = LocalCaller(self.server, Peer(Actor(me, Role.NODE), node=me, local=True))
-        self.peers = PeerPool(self.known.endpoint, lambda: platform.client_tls, me=me, local=self.local)
+        self.peers = PeerPool(
+            self.known.endpoint, lambda: platform.client_tls, me=me, local=self.local, slowdown=self.slowdown
+        )
         self.clones = CloneGuard(self.known, self.server, platform.client_tls)
 
         self.applier = applier = Applier(self.machine)

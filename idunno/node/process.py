@@ -46,9 +46,11 @@ async def _keep_trimming() -> None:
 
 def _pause_s(node: Node) -> float:
     """The pause until the loop delay is checked again."""
+    if node.slowdown > 1:  # frequent samples of all its nodes would be a large part of the delay
+        return node.slowdown * IDLE_S
     if node.driver.busy_with_snapshot:
         return SNAPSHOT_S
-    return BUSY_S if node.datanode.busy else node.slowdown * IDLE_S
+    return BUSY_S if node.datanode.busy else IDLE_S
 
 
 async def run_node(

@@ -63,9 +63,11 @@ class PeerPool:
         *,
         me: NodeId | None = None,
         local: Caller | None = None,
+        slowdown: int = 1,
     ) -> None:
         """`resolve` gives the endpoint of a node in the roster, and None for others. `local` is
-        what to(me) returns (LocalCaller)."""
+        what to(me) returns (LocalCaller). `slowdown`: the factor for CONNECT_S."""
+        self._slowdown = slowdown
         self._resolve, self._ssl_context = resolve, ssl_context
         self._me, self._local = me, local
         self._lines: dict[tuple[NodeId, Lane], _Line] = {}
@@ -168,7 +170,9 @@ class PeerPool:
 
         context = self._ssl_context()
         check = None if context is None else expect
-        return await connect_tcp(endpoint.host, endpoint.port, context, expect=check, timeout_s=CONNECT_S)
+        return await connect_tcp(
+            endpoint.host, endpoint.port, context, expect=check, timeout_s=self._slowdown * CONNECT_S
+        )
 
     def tell(self, callbacks: list[Callable[[NodeId], None]], node: NodeId) -> None:
         if not self._closed:
