@@ -59,6 +59,7 @@ from idunno.node.gateway.certificate import HttpCertificate
 from idunno.node.gateway.serving import Serving
 from idunno.node.members.clones import CloneGuard
 from idunno.node.members.cluster_keys import ClusterKeys
+from idunno.node.members.crowding import slowdown
 from idunno.node.members.early_failures import EarlyFailureDetector
 from idunno.node.members.introduction import Introduction
 from idunno.node.members.known_members import MemberDirectory
@@ -72,7 +73,6 @@ from idunno.node.services.user_code import UserCode
 from idunno.node.services.worker_check import WorkerCheck
 from idunno.node.system.clocks import Clocks
 from idunno.node.system.context import NodeContext
-from idunno.node.system.crowding import slowdown
 from idunno.node.system.loop_delay import LoopDelay
 from idunno.sandbox.host.memory_guard import reserve_of
 from idunno.scheduler.core.common.config import SchedulerConfig

@@ -57,3 +57,19 @@ def test_learners_replace_three_killed_voters_on_a_crowded_machine(monkeypatch: 
         assert len(driver.voters) == 7
 
     tell("voters of a large cluster", story, nodes=NODES, jobs=True)
+
+
+def test_a_learner_has_the_present_marks_when_it_becomes_a_voter() -> None:
+    async def story(cluster: Cluster) -> None:
+        world = cluster.world
+        await asyncio.sleep(2.0)
+        leader = await world.has_leader()
+        driver = node_of(leader).driver
+        learner = next(node for node in map(node_of, world.machines) if node.me not in driver.voters)
+        witness, synced = learner.vouching.witness, driver.durable[1]
+        assert witness.mark(driver.me).index < synced
+        await world.inside(leader.name, lambda: driver.change_voters({*driver.voters, learner.me}, 5.0))
+        await world.until(lambda: learner.me in learner.driver.voters, "a new voter", 0.1)
+        assert witness.mark(driver.me).index >= synced
+
+    tell("marks of a new voter", story, nodes=NODES)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.node.system.crowding import slowdown
+from idunno.node.members.crowding import slowdown
 
 
 @pytest.mark.parametrize(("nodes", "cores", "factor"), [(10, 1, 1), (23, 2, 1), (50, 2, 3), (100, 1, 5), (100, 16, 1)])
