@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import signal
+import math
 import struct
 from typing import Annotated, Any, Final, TypeAlias
 
@@ -138,6 +139,13 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     threads: int = 0  # a limit for this task; 0: as in Load
     has_neighbours: bool = False  # the file also has the rows `around` these
     with_notes: bool = False  # the result has the model's notes on all rows
+    turn_s: float = math.inf  # after about this long, the child responds with Paused
+
+
+class Resume(msgspec.Struct, frozen=True, tag="resume"):
+    """Go on with a paused Run. It has the same responses."""
+
+    turn_s: float
 
 
 class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
@@ -260,6 +268,7 @@ Request: TypeAlias = (
     | Survey
     | Count
     | Run
+    | Resume
     | Inspect
     | OpenLog
     | UniteKept
@@ -384,6 +393,12 @@ class SelfTested(msgspec.Struct, frozen=True, tag="self-tested"):
     is_called: bool  # False: it has no such rows, and no health path
 
 
+class Paused(msgspec.Struct, frozen=True, tag="paused"):
+    """A Run has used up its turn, and waits for Resume or Stop."""
+
+    rows: int  # of this turn
+
+
 class Refused(msgspec.Struct, frozen=True, tag="refused"):
     """The request failed, the child lives on. `code` is one of base/errors.py."""
 
@@ -399,6 +414,7 @@ Response: TypeAlias = (
     | Surveyed
     | RowCount
     | TaskResult
+    | Paused
     | Inspected
     | LogOpened
     | Sampled

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import faulthandler
 import gc
+import math
 import os
 import random
 import re
@@ -58,12 +59,14 @@ from idunno.ipc.control import (
     Load,
     Loaded,
     OpenLog,
+    Paused,
     Prepare,
     Ready,
     Refused,
     Replay,
     Request,
     Response,
+    Resume,
     Rewrite,
     Run,
     Sample,
@@ -101,6 +104,7 @@ from idunno.runner.jobs.planning import plan_job, survey
 from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
+from idunno.runner.jobs.turns import Turns
 from idunno.runner.load import import_libraries, load_model
 from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.spinning import Spinner
@@ -135,8 +139,9 @@ class ModelRunner:
         pause: Callable[[], bool] = lambda: False,
         slicer: TimeSlicer | None = None,
         in_thread: InThread = lambda work: work(),
+        turns: Turns | None = None,
     ) -> None:
-        self._new_tasks = partial(Tasks, pause, slicer or TimeSlicer(), in_thread)
+        self._new_tasks = partial(Tasks, pause, slicer or TimeSlicer(), in_thread, turns)
         self._tasks = self._new_tasks()
         self._model: BatchedModel | None = None
         self._directing: Generator[Direction, bytes, None]  # the last task of an application
@@ -152,6 +157,7 @@ class ModelRunner:
 
     def handle(self, request: Request) -> Response:
         self.is_working = True
+        self._tasks.turns.begin(request.turn_s if isinstance(request, Run) else math.inf)
         try:
             match request:
                 case Prepare():
@@ -218,8 +224,8 @@ class ModelRunner:
                 case SelfTest():
                     is_called = self_test(self.model(), Path(self._loaded.folder), has_effects=self._loaded.may_write)
                     return SelfTested(is_called or self.health_path is not None)
-                case Stop():
-                    raise AssertionError("a stop has no response")
+                case Stop() | Resume():
+                    raise AssertionError("only a running task reads these")
         except IdunnoError as error:
             recurs = _where_it_recurs(error, request) if isinstance(request, Load) else ""
             return Refused(error.code, one_line(str(error)), recurs, isinstance(error, RowsInteract))
@@ -417,6 +423,14 @@ class ServeLoop:
             wait_s = LINGER_S
         return self._pipe.stopped()
 
+    def await_turn(self) -> float | None:
+        """Serve online requests while a task is paused. Returns as AwaitTurn does."""
+        while self._pipe.fileno() not in dict(self._poll.poll()):
+            if self._channel is not None:
+                self._serve(self._channel)
+        request = self._pipe.read()
+        return request.turn_s if isinstance(request, Resume) else None
+
     def in_thread(self, work: Callable[[], Any]) -> Any:
         """Run `work`, which may read gigabytes, in a thread. Serve online requests meanwhile."""
         if self._channel is None:
@@ -508,7 +522,13 @@ def main() -> None:
     # After the imports, so that busy models cannot delay the start of this process.
     os.nice(MODEL_NICE)
     work = ServeLoop(pipe, lambda: runner.free_memory())
-    runner = ModelRunner(work.pause, work.slicer, work.in_thread)
+
+    def await_turn(rows: int) -> float | None:
+        responses.write(control.encode(Paused(rows)))
+        responses.flush()
+        return work.await_turn()
+
+    runner = ModelRunner(work.pause, work.slicer, work.in_thread, Turns(await_turn))
     if len(sys.argv) > 1:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(GIL_SWITCH_S)

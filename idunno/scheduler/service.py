@@ -110,7 +110,8 @@ class SchedulerService:
         for effect in effects:
             match effect:
                 case TaskCompleted():
-                    self._window.completed(effect.model, effect.queries, effect.at_ms, clock_ms)
+                    new_rows = max(0, effect.queries - self._counted_rows(effect.job, effect.task))
+                    self._window.completed(effect.model, new_rows, effect.at_ms, clock_ms)
                     if leading is not None:
                         leading.task_completed(effect.job, effect.task, effect.node, effect.queries, effect.errors)
                 case JobChanged():
@@ -145,6 +146,7 @@ class SchedulerService:
             self._leading = SchedulerLeader(
                 self._cluster, self._me, term, self._members, self._config, self._machine_ms
             )
+            self._leading.dispatch.progress.on_rows = self._count_progress
             self._leading.start()
 
     def recheck_members(self) -> None:
@@ -220,6 +222,14 @@ class SchedulerService:
 
     def _machine_ms(self) -> int:
         return self._window.machine_ms(self._clock_ms())
+
+    def _count_progress(self, model: str, rows: int) -> None:
+        self._window.add(model, rows, self._machine_ms())
+
+    def _counted_rows(self, job: str, task: int) -> int:
+        """The rows of a split that were counted while it ran."""
+        lease = self._leading.dispatch.leases.get((job, task)) if self._leading is not None else None
+        return 0 if lease is None else lease.rows
 
     def _job_changed(self, job: str) -> None:
         record = self._cluster.machine.ledger.find(job)

@@ -23,7 +23,7 @@ import asyncio
 import logging
 import math
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Container, Sequence
 from itertools import takewhile
 from typing import Final, Protocol, TypeVar
@@ -215,6 +215,7 @@ class Agent:
         self._leader_changed, self._leader_since_s = asyncio.Event(), -math.inf
         self._poll_again = asyncio.Event()
         self._offered_slots = 0  # `free` of the poll in flight
+        self._offered_full: list[str] | None = None  # and its `full_models`
         self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
         self.background = Tasks()  # they use the hosts, so they end first
@@ -347,6 +348,16 @@ class Agent:
         """The estimated durations of the tasks that still need a slot; 0: unknown."""
         return [work.state.cost_us for work in self._running.values() if work.state.needs_slot]
 
+    def _full_models(self) -> list[str] | None:
+        unfinished = (work.lease for work in self._running.values() if work.state.needs_slot)
+        splits = Counter(lease.model for lease in unfinished if lease.is_dataset)
+        return self._prefetch.full_models(splits, len(self._running)) if self._accepts_tasks else None
+
+    def _has_spare(self) -> bool:
+        """Splits alone never fill a worker, since they pause for another task."""
+        has_only_splits = all(work.lease.is_dataset for work in self._running.values() if work.state.needs_slot)
+        return self._prefetch.has_spare(self._unfinished_us()) or (has_only_splits and self._offered_full is not None)
+
     def _cost_us(self, lease: Lease) -> int:
         host = self._hosts.get((lease.model, lease.model_version))
         return host.cost.task_us(lease.last - lease.first) if host and not (lease.is_dataset or lease.pipeline) else 0
@@ -355,6 +366,8 @@ class Agent:
         """The scheduler's response, or None if the poll was cut short to report a change."""
         self._poll_again.clear()
         self._offered_slots = self._free_slots()
+        self._offered_full = self._full_models()
+        self.context.slots.shares.on_poll()
         ready = [host.key for host in self._hosts.values() if host.is_serving]
         held = [work.held_with_times for work in self._running.values()]
         loaded = [
@@ -378,7 +391,8 @@ class Agent:
             kept=self._keeper.kept,
             mismatched=self._mismatched(),
             restarts=dict(self.loader.restarts),
-            has_spare=self._accepts_tasks and self._prefetch.has_spare(self._unfinished_us()),
+            has_spare=self._accepts_tasks and self._has_spare(),
+            full_models=self._offered_full,
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_again.wait())
@@ -390,7 +404,7 @@ class Agent:
             await abandon(call, news)
 
     def _on_slot_freed(self) -> None:
-        if self._offered_slots == 0 and self._free_slots() > 0:
+        if self._offered_slots == 0 and (self._free_slots() > 0 or self._full_models() != self._offered_full):
             self._poll_again.set()
 
     def _back_off(self) -> None:
@@ -413,6 +427,7 @@ class Agent:
             self._assignments_mark, self._models_changed = response.assignments_mark, True
             self._assign(response.assignments)
         self._keeper.keep(response.keep)
+        self.context.slots.shares.on_response(response.shares)
         for held in response.drop:
             work = self._running.get((held.job, held.task))
             if work is not None and work.held.attempt == held.attempt:
@@ -432,7 +447,9 @@ class Agent:
         cost_us, others = self._cost_us(lease), [work.lease for work in self._running.values()]
         is_here = any(other.input_blocks == lease.input_blocks for other in others)
         fetch_bytes = 0 if is_here else lease.input_size
-        if not self._prefetch.take(cost_us, self._unfinished_us(), len(others), fetch_bytes=fetch_bytes):
+        has_room = self._prefetch.take(cost_us, self._unfinished_us(), len(others), fetch_bytes=fetch_bytes)
+        is_offered = lease.is_dataset and self._offered_full is not None
+        if not (has_room or is_offered or self._has_spare()):
             log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._running)})
             return
         work = Task(lease, self.context, cost_us)

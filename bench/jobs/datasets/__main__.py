@@ -16,7 +16,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from bench.jobs.datasets import contests, delta_lake, inputs, network, packed, scaling, small_files, workloads
+from bench.jobs.datasets import contests, delta_lake, fairness, inputs, network, packed, scaling, small_files, workloads
 
 
 def main() -> None:
@@ -25,7 +25,7 @@ def main() -> None:
     commands = parser.add_subparsers(required=True)
     for function in (
         *(inputs.prepare, scaling.scale, scaling.cold, contests.tables, contests.images, packed.packed),
-        *(workloads.large, workloads.changed, workloads.fair, delta_lake.delta, delta_lake.appended),
+        *(workloads.large, workloads.changed, fairness.fair, delta_lake.delta, delta_lake.appended),
         small_files.small,
     ):
         text = function.__doc__

@@ -1,4 +1,4 @@
-"""Large inputs, a run after a small change, and two jobs at once."""
+"""Large inputs, and a run after a small change."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import math
 import os
 import re
 import shutil
-import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
@@ -16,7 +15,7 @@ import numpy as np
 import pandas as pd
 
 from bench.jobs.datasets import inputs, peers
-from bench.jobs.datasets.runs import LIMIT_S, POLL_S, check_rows, infer, lake_cluster, phases, url
+from bench.jobs.datasets.runs import check_rows, infer, lake_cluster, url
 from bench.support import tables_data
 
 ENDED = (FileNotFoundError, ProcessLookupError)
@@ -111,48 +110,3 @@ def changed(data: Path, lake: Path, file_rows=inputs.FILE_ROWS, runs=3) -> None:
             np.testing.assert_allclose(scored.filter(regex="1$").squeeze()[::101], expected, rtol=1e-5)
         infer("nothing changed", cluster, directory, *words)
     check_rows(output, 100 * file_rows)
-
-
-def print_rates(samples: list[tuple[float, int, int]]) -> None:
-    """A sample is a time and both jobs' finished rows. Gaps are relative to the higher rate."""
-    times, done = np.array(samples)[:, 0], np.array(samples)[:, 1:]
-    span_s = times[-1] - times[0]
-    rates = (done[-1] - done[0]) / span_s
-    print(
-        f"both ran for {span_s:.0f} s: {rates[0]:.0f} and {rates[1]:.0f} rows/s, gap {1 - min(rates) / max(rates):.1%}"
-    )
-    for window_s in (10, 30, 60):
-        if window_s < span_s:
-            ends = np.searchsorted(times, times + window_s)
-            rows = done[ends[ends < len(times)]] - done[ends < len(times)]
-            gaps = np.ptp(rows, axis=1) / np.maximum(rows.max(axis=1), 1)
-            print(
-                f"sliding windows of {window_s} s: median gap {np.median(gaps):.1%}, worst {gaps.max():.1%}; "
-                f"{np.mean(gaps <= 0.2):.0%} are within 20%"
-            )
-
-
-def fair(data: Path, lake: Path, seconds=180, row_ms=1.0, batch_size=0, delay=0.0) -> None:
-    """Two jobs on three nodes, whose models sleep ROW_MS and five times that for each row.
-
-    The costly one starts DELAY seconds after the cheap one, or before it if that is negative.
-    """
-    costs = {"cheap": row_ms / 1000, "costly": 5 * row_ms / 1000}
-    file_rows = round(3 * seconds / sum(costs.values()) / 10)
-    source = inputs.copies(inputs.parquet(lake, file_rows), lake / "in", 10)
-    with lake_cluster(data, lake, nodes=3) as (cluster, _):
-        for name, row_s in costs.items():
-            cluster.deploy(name, inputs.sleeper(lake, row_s))
-        order = sorted(costs, key=costs.get, reverse=delay < 0)
-        for name, pause_s in zip(order, (0, abs(delay)), strict=True):
-            time.sleep(pause_s)
-            cluster.infer(name, url(source), output=url(lake / name), keep=["id"], batch_size=batch_size)
-        history, deadline_s = [cluster.jobs()], time.monotonic() + LIMIT_S
-        while not all(job.finished for job in history[-1]) and time.monotonic() < deadline_s:
-            time.sleep(POLL_S)
-            history.append(cluster.jobs())
-    for name, states in zip(order, zip(*history, strict=True), strict=True):
-        assert states[-1].state == "success", states[-1]
-        check_rows(lake / name, 10 * file_rows)
-        print(f"{name}: {states[-1].seconds:.2f} s ({phases(states)})")
-    print_rates([(a.seconds, a.done, b.done) for a, b in history if a.state == b.state == "running"])

@@ -43,13 +43,17 @@ from idunno.runner.jobs.sources import InThread, Skipping, Sources, read_chunk, 
 from idunno.runner.jobs.tally import Tally, with_advice
 from idunno.runner.jobs.task_output import TaskOutput
 from idunno.runner.jobs.time_slicer import LAST_CHUNK_RATIO, TimeSlicer
+from idunno.runner.jobs.turns import Turns
 
 
 class Tasks:
     """What the tasks of one model's process share. `pause` is called before each chunk. It may
     serve online requests, and returns whether the task must end."""
 
-    def __init__(self, pause: Callable[[], bool], slicer: TimeSlicer, in_thread: InThread) -> None:
+    def __init__(
+        self, pause: Callable[[], bool], slicer: TimeSlicer, in_thread: InThread, turns: Turns | None = None
+    ) -> None:
+        self.turns = turns or Turns()
         self.pause, self.slicer, self.in_thread = pause, slicer, in_thread
         self.sources, self.chunk_size = Sources(in_thread), TaskChunkSize()
         self.verdict: tuple[str, BatchPolicy] | None = None  # an input, and what its tasks have found
@@ -117,6 +121,7 @@ class Task:
             if self._chosen.columnar:
                 out.write(results.MAGIC)
             while first < task.last:
+                self._tasks.turns.wait_if_over()
                 self._pause()
                 started = time.perf_counter_ns()
                 count, chunk, found = self._run_whole() if self._plan.one_call else self._run_next(first)
@@ -126,6 +131,7 @@ class Task:
                     out.write(block)
                 took_s = (time.perf_counter_ns() - started) / 1e9
                 self._tasks.slicer.on_chunk(SLICE_S if signature.stepwise else took_s, time.monotonic())
+                self._tasks.turns.on_chunk(count, took_s)
                 if first not in task.bad and not self._plan.one_call:
                     columns = _columns(chunk, self._plan, signature)
                     self._chunk_size.took(count, took_s, model_s=self._model_s, columns=columns)
@@ -166,13 +172,14 @@ class Task:
     def _chunk_rows(self, left: int) -> int:
         policy = self.context.policy
         most = self._model.chunk_rows(policy)
+        seconds = min(self._tasks.slicer.chunk_s(time.monotonic()), self._tasks.turns.turn_s)
         if self.context.contributions:
-            wanted = self._chunk_size.rows(self._tasks.slicer.chunk_s(time.monotonic()))
+            wanted = self._chunk_size.rows(seconds)
             return min(most, self._model.inner.explainer.chunk_rows(wanted))
         # More rows make the check more reliable, and a stepwise model pauses within a chunk.
         if self._task.only_timed or not policy.is_decided or self._model.signature.stepwise:
             return most
-        size, seconds = policy.size or 1, self._tasks.slicer.chunk_s(time.monotonic())
+        size = policy.size or 1
         rows = self._chunk_size.rows
         count = left if left <= rows(seconds * LAST_CHUNK_RATIO) else rows(seconds)
         return min(most, -(-count // size) * size)

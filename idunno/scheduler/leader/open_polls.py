@@ -57,6 +57,8 @@ class OpenPolls:
     async def respond(self, poll: OpenPoll, limit_s: float) -> PollResponse:
         """Wait at most `limit_s` until there is something to send. Raises NotLeader."""
         result = PollResult(poll.request.node)
+        if poll.request.full_models is not None:
+            limit_s = min(limit_s, self._dispatch.progress.report_s(len(self._dispatch.workers)))
         if poll.future.done():
             result = poll.future.result()
         elif not self._has_changes(poll.request):
@@ -103,7 +105,8 @@ class OpenPolls:
         changed = assignments if mark != request.assignments_seen else None
         # A worker that was just lost keeps what it has, which its next poll tells again.
         keep = self._dispatch.kept.of(request.node) if request.node in self._dispatch.workers else request.kept
-        left_bytes = RESPONSE_BYTES_MAX - len(msgspec.msgpack.encode((changed, keep)))
+        shares = self._dispatch.shares(request.node)
+        left_bytes = RESPONSE_BYTES_MAX - len(msgspec.msgpack.encode((changed, keep, shares)))
         leases: list[LeaseMessage] = []
         for lease, version in result.leases:
             message = self._message(lease, version)
@@ -122,6 +125,7 @@ class OpenPolls:
             assignments=changed,
             drop=list(result.drop),
             keep=keep,
+            shares=shares,
         )
 
     def _message(self, lease: Lease, version: int) -> LeaseMessage | None:

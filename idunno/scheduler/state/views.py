@@ -53,6 +53,10 @@ class Work:
         self.dispatch = dispatch
         self.leased = Counter(lease.head.job for lease in leases if lease.task != PLAN and not lease.ended)
         """How many tasks of each job are at workers. Planning does not count."""
+        self.scored = Counter[str]()
+        """The scored rows of each job's running splits."""
+        for lease in leases:
+            self.scored[lease.head.job] += lease.rows
         self.slow = cache(lambda: _slow_tasks(dispatch))
         self.model_waits_for = cache(lambda model, version: _version_waits_for(machine, model, version, dispatch))
         self.waits_for_memory = cache(lambda model, version: waits_for_memory(dispatch, model, version))
@@ -200,6 +204,8 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
     finished = record.state in FINISHED
     waiting = min(counts.ready, work.leased[record.job]) if work is not None and not finished else 0
     rows, done, errors = row_counts(machine, record)
+    if work is not None and not finished:
+        done += min(work.scored[record.job], max(0, rows - done))
     return JobInfo(
         job=record.job,
         client=record.client,

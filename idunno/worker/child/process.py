@@ -45,6 +45,7 @@ from idunno.ipc.control import (
     Loaded,
     LogOpened,
     OpenLog,
+    Paused,
     Prepare,
     Ready,
     Refused,
@@ -52,6 +53,7 @@ from idunno.ipc.control import (
     Replayed,
     Request,
     Response,
+    Resume,
     Rewrite,
     RowCount,
     Run,
@@ -79,7 +81,7 @@ from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.child.cpu_use import CpuUse
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import CodeFailed, ModelDied, ProcessRole
+from idunno.worker.hosting.runner import CodeFailed, ModelDied, NextTurn, ProcessRole
 from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
@@ -165,8 +167,11 @@ class ChildRunner:
 
     @property
     def cores_used(self) -> float:
-        requests_s = 0.0 if self._channel is None else self._channel.activity.requests_s
-        return self._cpu_use.cores(requests_s) if self._cpu_use else 0.0
+        return self._cpu_use.cores(self._requests_s) if self._cpu_use else 0.0
+
+    @property
+    def _requests_s(self) -> float:
+        return 0.0 if self._channel is None else self._channel.activity.requests_s
 
     @property
     def pid(self) -> int:
@@ -179,7 +184,7 @@ class ChildRunner:
 
     async def started(self) -> None:
         """Raises ModelFailed when the process does not come up within START_S."""
-        response = await self._await_response("start", START_S)
+        response = await self._await_response("start", START_S, START_S)
         if not isinstance(response, Ready):
             await self._fail_protocol(f"its first message was {type(response).__name__}")
         self._step("ready")
@@ -257,6 +262,32 @@ class ChildRunner:
     async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
         own = replace(request, out_path=self._files.output, threads=self.task_threads)
         result = await self._call(await self._shared(own), TaskResult, "finish a task", timeout_s)
+        return await self._take_result(request, result)
+
+    async def run_in_turns(self, request: Run, next_turn: NextTurn, *, timeout_s: float) -> TaskResult:
+        now_s = asyncio.get_running_loop().time
+        step: Request = await self._shared(replace(request, out_path=self._files.output, threads=self.task_threads))
+        left_s = timeout_s
+        while True:
+            began_s, requests_s = now_s(), self._requests_s
+            response = await self._exchange(step, "finish a task", timeout_s, left_s)
+            if not isinstance(response, Paused):
+                return await self._take_result(request, await self._expect(TaskResult, step, response))
+            took_s = now_s() - began_s
+            left_s -= max(took_s - (self._requests_s - requests_s), took_s / EXTENSION_MAX)
+            try:
+                step = Resume(await next_turn(max(0, response.rows)))
+            except BaseException:
+                await self._stop_paused()
+                raise
+
+    async def _stop_paused(self) -> None:
+        if self.alive:
+            self._step("called")
+            if not await self._try_stop(STOP_S + self._call_s * self._is_web):
+                self._abandon()
+
+    async def _take_result(self, request: Run, result: TaskResult) -> TaskResult:
         if len(result.content) < result.size:
             await self._take_output(request.out_path, result.size)
         if result.signature is not None:
@@ -379,6 +410,9 @@ class ChildRunner:
         self._state = new
 
     async def _call(self, request: Request, kind: type[A], what: str, timeout_s: float) -> A:
+        return await self._expect(kind, request, await self._exchange(request, what, timeout_s, timeout_s))
+
+    async def _exchange(self, request: Request, what: str, timeout_s: float, left_s: float) -> Response:
         if not self.alive:
             await self._reap()
             raise self._death_error()
@@ -392,11 +426,17 @@ class ChildRunner:
         is_split = isinstance(request, Count) and (request.split is not None or request.is_part)
         began_s = asyncio.get_running_loop().time()
         response = await self._await_response(
-            what, timeout_s, stoppable=isinstance(request, Run | Sample | Direct | Continue) or is_split
+            what,
+            timeout_s,
+            left_s,
+            stoppable=isinstance(request, Run | Resume | Sample | Direct | Continue) or is_split,
         )
         if self._cpu_use is not None:
             self._cpu_use.tasks_s += asyncio.get_running_loop().time() - began_s
         self._step("responded")
+        return response
+
+    async def _expect(self, kind: type[A], request: Request, response: Response) -> A:
         if isinstance(response, Refused):
             text = one_line(response.text, characters_max=1000)
             code = response.code if response.code in ALLOWED_ERRORS else ModelFailed.code
@@ -407,11 +447,11 @@ class ChildRunner:
             await self._fail_protocol(f"it sent {type(response).__name__} in response to {type(request).__name__}")
         return response
 
-    async def _await_response(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Response:
+    async def _await_response(self, what: str, timeout_s: float, left_s: float, *, stoppable: bool = False) -> Response:
         """Return the next response. If this raises, the process is gone, or has stopped its work
-        and is idle."""
+        and is idle. `left_s`: what earlier turns have left of the timeout."""
         try:
-            return await self._read_within(timeout_s)
+            return await self._read_within(left_s)
         except TimeoutError:
             slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
             if stoppable and await self._try_stop(STOP_S):
@@ -467,7 +507,8 @@ class ChildRunner:
         try:
             self._stdin.write(control.encode(Stop()))
             async with asyncio.timeout(timeout_s):
-                await self._read_response()
+                if isinstance(await self._read_response(), Paused):  # it has crossed the Stop
+                    await self._read_response()
         except (TimeoutError, DecodeError, asyncio.IncompleteReadError, ConnectionError) as error:
             log.info("model not stopped", extra={"model": self._model, "error": str(error)})
             return False

@@ -7,9 +7,10 @@
 # Rule 3: Inputs take space in the cache, so rule 1 alone limits tasks with large, uncached inputs.
 # Rule 4: A lease beyond these limits is declined. The next poll does not list it, so it is returned
 #         and no attempt is counted.
+# Rule 5: Splits of several models take turns, so for these, rule 1 applies to each model by itself.
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Final
 
 PREFETCH_TASKS: Final = 1
@@ -20,6 +21,8 @@ PREFETCH_US: Final = 250_000
 LARGE_INPUT_BYTES: Final = 1 << 20
 HELD_MAX: Final = 128
 """The cap on short tasks, reports in flight included. A lost worker costs each an attempt."""
+SPLIT_MODELS_MAX: Final = 4
+"""So many models' splits take turns on a worker. Each split has a copy of its input on the disk."""
 
 
 class TaskPrefetch:
@@ -39,6 +42,12 @@ class TaskPrefetch:
     def has_spare(self, unfinished_us: Collection[int]) -> bool:
         """Whether the worker accepts a task that it did not request."""
         return len(unfinished_us) <= self.slots + PREFETCH_TASKS
+
+    def full_models(self, splits: Mapping[str, int], held: int) -> list[str] | None:
+        """As in messages.Poll. `splits`: how many of each model still need a slot."""
+        if not 0 < len(splits) <= SPLIT_MODELS_MAX or held >= HELD_PER_SLOT * self.slots * (len(splits) + 1):
+            return None
+        return [model for model, count in splits.items() if count >= self.slots + PREFETCH_TASKS]
 
     def take(self, cost_us: int, unfinished_us: Collection[int], held: int, *, fetch_bytes: int) -> bool:
         """Whether there is room for this leased task. `fetch_bytes`: its input size; 0 if

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol
@@ -66,6 +66,10 @@ class ProcessRole:
     is_standby: bool = False  # it has no requests and no log until `activate`
 
 
+NextTurn = Callable[[int], Awaitable[float]]
+"""Takes the rows of a turn, waits for the next one, and returns its seconds."""
+
+
 class Runner(Protocol):
     """A process that holds at most one model. Every method but `close` raises ModelDied if the
     process died, ModelFailed if it timed out and was killed, and any error that the child returned:
@@ -121,6 +125,10 @@ class Runner(Protocol):
 
     async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
         """Run the model on rows of the input, and write or return their outputs."""
+        ...
+
+    async def run_in_turns(self, request: Run, next_turn: NextTurn, *, timeout_s: float) -> TaskResult:
+        """As `run`, with a pause after each turn. The pauses do not count in the timeout."""
         ...
 
     async def inspect(self, request: Inspect | UniteKept, *, timeout_s: float) -> Inspected: ...

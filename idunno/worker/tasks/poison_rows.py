@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.ipc.control import Run, TaskResult
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import ModelDied, Runner
+from idunno.worker.hosting.runner import ModelDied, NextTurn, Runner
 
 PARTS: Final = 16
 """The number of parts into which a part with poison rows is split."""
@@ -41,6 +41,7 @@ class Processes:
     def __init__(self, host: ModelHost, runner: Runner, clock: Callable[[], float], limit_s: float) -> None:
         self.runner: Runner | None = runner
         self.limit_s = limit_s
+        self.next_turn: NextTurn | None = None  # set for a split
         self._host, self._clock, self._began_s = host, clock, clock()
 
     @property
@@ -69,7 +70,17 @@ class Processes:
             raise ModelFailed(
                 f"the task was not finished within {self.limit_s:g} s, including the search for poison rows"
             )
-        return await runner.run(request, timeout_s=left_s)
+        if self.next_turn is None:
+            return await runner.run(request, timeout_s=left_s)
+        return await runner.run_in_turns(request, self._pause, timeout_s=left_s)
+
+    async def _pause(self, rows: int) -> float:
+        """A NextTurn whose wait does not count in the task's time."""
+        assert self.next_turn is not None
+        paused_s = self._clock()
+        turn_s = await self.next_turn(rows)
+        self._began_s += self._clock() - paused_s
+        return turn_s
 
 
 async def run_task(processes: Processes, request: Run, suspects: Collection[int]) -> TaskResult:

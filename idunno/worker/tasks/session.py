@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -94,11 +95,16 @@ class ModelSession:
         processes.limit_s += min(CALLS_S, SLOWDOWN_MAX * row_s * self._state.times.queries)
         if plans.decode(request.plan).one_call:  # no row can be blamed, and its time predicts no other task's
             return await processes.run(request)
+        if (turns := self._state.turns) is not None:
+            request = replace(request, turn_s=turns.begin_run(len(rows)))
+            processes.next_turn = partial(turns.next_turn, self._state.ticket)
         suspects = [row - offset for row in self._state.lease.poison if row - offset in rows]
         result = await run_task(processes, request, suspects)
         new, runner = result.signature, processes.runner
         if new is not None and runner is not None and not await self._host.store_batching(new, runner):
             result = await run_task(processes, request, suspects)
+        if turns is not None:
+            turns.end_run()
         if not request.only_timed:
             self._host.cost.record(result.timing)
         is_group = request.split is not None and request.split.piece.is_table_group  # its files may fail alone
@@ -116,7 +122,9 @@ async def open_session(
     duration."""
     limit_s = max(state.context.task_limit_s, ONE_CALL_S if is_one_call else 0)
     limit_s += 0 if host.signature is None else host.signature.timeout_s
-    processes = Processes(host, await host.acquire(), state.clock, CALLS_S if has_steps else limit_s)
+    with state.context.slots.lending(state.ticket):
+        runner = await host.acquire()
+    processes = Processes(host, runner, state.clock, CALLS_S if has_steps else limit_s)
     if state.phase == "computing" and state.computing_from_s is None:
         state.computing_from_s = state.clock()
     done = False

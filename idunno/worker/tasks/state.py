@@ -23,7 +23,8 @@ from idunno.worker.datasets.run import Runs
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.storage.cache import Cache
 from idunno.worker.storage.scratch import Scratch
-from idunno.worker.tasks.slots import Slots
+from idunno.worker.tasks.slots import Slots, Ticket
+from idunno.worker.tasks.split_turns import SplitTurns
 
 TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "fetching": {"fetched": "queued", "failed": "reporting", "ended": "over"},
@@ -78,6 +79,8 @@ class TaskState:
         self.has_neighbours = lease.attempt > 0 or len(lease.input_blocks) == 1
         self.phase = "fetching"
         self.needs_slot = True
+        self.ticket = Ticket((lease.model, lease.model_version), self.is_plan)  # replaced for each slot
+        self.turns: SplitTurns | None = None  # set for a split once it is fetched
         self.computing_from_s: float | None = None  # when it first had a process
         self.clock = asyncio.get_running_loop().time
         rows = 0 if lease.is_dataset else lease.last - lease.first
@@ -117,8 +120,11 @@ class TaskState:
     @asynccontextmanager
     async def slot(self, host: ModelHost) -> AsyncIterator[None]:
         """Hold the model, and then a slot: others may compute while the model is loaded."""
-        slot = self.context.slots.acquire(host.key, is_plan=self.is_plan, has_one_process=host.has_one_process)
-        async with host.awake(), slot:
+        split = None if self.turns is None else self.turns.split
+        slot = self.context.slots.acquire(
+            host.key, is_plan=self.is_plan, has_one_process=host.has_one_process, split=split
+        )
+        async with host.awake(), slot as self.ticket:
             if self.phase == "queued":
                 self.step("slot")
             yield

@@ -24,6 +24,7 @@ from idunno.worker.tasks.poison_rows import PoisonRows
 from idunno.worker.tasks.scorers import OneModel, Scorer
 from idunno.worker.tasks.sinks import DatasetParts, StoredBlocks
 from idunno.worker.tasks.sources import DatasetInput, StoredInput
+from idunno.worker.tasks.split_turns import SplitTurns
 from idunno.worker.tasks.stages import Stages
 from idunno.worker.tasks.state import Report, TaskContext, TaskState
 
@@ -49,14 +50,16 @@ class Task:
 
     @property
     def held_with_times(self) -> Held:
-        """`held`, with how long the task has been computing or queued. A dataset's planning and
+        """`held`, with its rows and how long it has computed or queued. A dataset's planning and
         commit have no times, so the scheduler starts no second one beside a long one."""
-        state = self.state
+        state, held, paused_s = self.state, self.held, 0.0
+        if state.turns is not None:
+            held, paused_s = replace(held, rows=state.turns.rows), state.turns.paused_s
         if state.phase == "fetching" or not state.needs_slot:
-            return self.held
+            return held
         if state.computing_from_s is None:
-            return replace(self.held, queued_ms=int((state.clock() - self.times.ended_s) * 1000))
-        return replace(self.held, computing_ms=max(1, int((state.clock() - state.computing_from_s) * 1000)))
+            return replace(held, queued_ms=int((state.clock() - self.times.ended_s) * 1000))
+        return replace(held, computing_ms=max(1, int((state.clock() - state.computing_from_s - paused_s) * 1000)))
 
     async def run(self) -> None:
         """Work until the lease is over. Raises only CancelledError."""
@@ -112,6 +115,8 @@ class Task:
             return await self._compute(source.plan())
         async with source.fetch() as file:
             state.step("fetched")
+            if lease.is_dataset:
+                state.turns = SplitTurns(lease, file.row_s, context.slots)
             result = await self._compute(scorer.score(file))
         return await sink.write(result, file)
 

@@ -41,7 +41,7 @@ from idunno.ipc.control import (
 from idunno.jobs.datasets.pieces import GROUPED, Layout, Scoring, TextRange, Types
 from idunno.models.signature import Signature
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.runner import ModelDied, ProcessRole
+from idunno.worker.hosting.runner import ModelDied, NextTurn, ProcessRole
 from tests.simulation.fakes.requests import SimChannel, answer_to
 
 READ_MAX = 1 << 30
@@ -134,6 +134,20 @@ class SimRunner:
         return RowCount(len(await self._lines(request.path, request.split)), request.rules)
 
     async def run(self, request: Run, *, timeout_s: float) -> TaskResult:
+        return await self.run_in_turns(request, None, timeout_s=timeout_s)
+
+    async def _score(self, rows: int, took_s: float, turn_s: float, next_turn: NextTurn, timeout_s: float) -> None:
+        """Each turn is one chunk."""
+        row_s = took_s / max(1, rows)
+        while rows:
+            count = min(rows, max(1, int(turn_s / row_s)))
+            await self._take(count * row_s, timeout_s)
+            self._counts[f"rows of cost {self._slowdown}"] += count
+            rows, timeout_s = rows - count, timeout_s - count * row_s
+            if rows:
+                turn_s = await next_turn(count)
+
+    async def run_in_turns(self, request: Run, next_turn: NextTurn | None, *, timeout_s: float) -> TaskResult:
         first, split = request.first, request.split
         lines = (await self._lines(request.path, split))[first : request.last]
         if self._cost.refuses:
@@ -142,7 +156,10 @@ class SimRunner:
         took_s = self._cost.query_s * self._slowdown * len(lines) * (1.0 + self._cost.noise * self._rng.random())
         if request.only_timed:  # the tries meet a busy machine, so jobs without a batch size are cut anew
             took_s *= 10
-        await self._take(took_s, timeout_s)
+        if next_turn is None:
+            await self._take(took_s, timeout_s)
+        else:
+            await self._score(len(lines), took_s, request.turn_s, next_turn, timeout_s)
         if self._cost.crash and self._rng.random() < self._cost.crash:
             self._counts["model crashed"] += 1
             self.die()

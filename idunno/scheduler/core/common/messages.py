@@ -80,6 +80,7 @@ class Held(msgspec.Struct, frozen=True):
     attempt: int
     computing_ms: int = 0  # for how long a process has been computing it
     queued_ms: int = 0  # for how long it has been waiting for the model, a slot or a process
+    rows: int = 0  # of a split: how many are scored
 
 
 class LoadedModel(msgspec.Struct, frozen=True):
@@ -127,6 +128,15 @@ class Poll(msgspec.Struct, frozen=True):
     mismatched: list[str] = []  # models whose compiled form has differed from their library
     network_for: NetworkFor = "all"
     restarts: dict[str, int] = {}  # by model: processes that crashed or were killed
+    # Beyond `free`, it takes a split of any model but these, to run in turns. None: it takes none.
+    full_models: list[str] | None = None
+
+
+class Share(msgspec.Struct, frozen=True):
+    """Where a model stands among those whose splits take turns."""
+
+    lead: float  # one worker's part of it, in rows per weight
+    weight: float
 
 
 class PollResponse(msgspec.Struct, frozen=True):
@@ -136,6 +146,7 @@ class PollResponse(msgspec.Struct, frozen=True):
     assignments: list[Assignment] | None = None  # None: unchanged
     drop: list[Held] = []  # held leases that are void: cancelled, or done by another worker
     keep: list[Kept] = []
+    shares: dict[str, Share] = {}  # by model; empty unless several have dataset jobs
 
 
 class PlanDone(msgspec.Struct, frozen=True):

@@ -2,7 +2,7 @@
 # apart the models are.
 #
 # Rule 1: The rates count what the state machine completed, in machine time. So every node can
-#         report them, and all agree.
+#         report them. The leader counts the rows of a split earlier: as they are scored.
 # Rule 2: Between two entries, machine time is the newest stamp plus the time that has passed on
 #         this node's own clock.
 # Rule 3: The spread includes only models that had work waiting during the whole window. A model
@@ -55,6 +55,10 @@ class RateWindow:
 
     def completed(self, model: str, queries: int, at_ms: int, clock_ms: int) -> None:
         self.observe(at_ms, clock_ms)
+        self.add(model, queries, at_ms)
+
+    def add(self, model: str, queries: int, at_ms: int) -> None:
+        """Count rows at a time that need not be the stamp of an entry."""
         sums = self._sums.setdefault(model, deque())
         bucket = at_ms // BUCKET_MS
         if sums and sums[-1][0] >= bucket:

@@ -3,8 +3,9 @@
 # Rule 1: Leases are soft state of one leader in one term. Only the ledger determines what is done
 #         and how many attempts have ended: `completed`, `ended` and `close` report applied changes.
 # Rule 2: A worker gets tasks only of models that it reports ready, and no more than it requested,
-#         except for one urgent task. While such a task exists, every poll gets one. queues.py
-#         orders models, clients and jobs. A worker does not get tasks that failed on it while
+#         except for one urgent task, and for splits that take turns with those of another model.
+#         While such a task exists, every poll gets one. queues.py orders models, clients and jobs.
+#         A worker does not get tasks that failed on it while
 #         another worker may take them. An excluded worker gets an occasional probe task
 #         (health.py). A paused worker finishes its tasks, and counts as having no model ready.
 # Rule 3: A lost worker's leases end at once. But a task is leased again only when the end of its
@@ -25,7 +26,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.coordinator.state_machine.schema.records import Cut
 from idunno.scheduler.core.common.decisions import Decisions
-from idunno.scheduler.core.common.messages import Held, Poll
+from idunno.scheduler.core.common.messages import Held, Poll, Share
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, BackupTasks
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.health import Health
@@ -33,6 +34,7 @@ from idunno.scheduler.core.dispatch.leases import Lease, Output, PollResult, Wor
 from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PLAN, History, JobHead, Pick, Queues, Ready
+from idunno.scheduler.core.dispatch.split_progress import SplitProgress
 from idunno.scheduler.core.dispatch.verdicts import Verdicts
 from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 from idunno.scheduler.core.placement.kept_models import KeptModels
@@ -45,8 +47,6 @@ SILENT_MS: Final = 30_000
 of 10 s."""
 URGENT_MODELS_MAX: Final = 4
 """The number of models checked for an urgent task whenever a task ends."""
-SHORT_ROUNDS: Final = 8
-"""A job is short if at most this many tasks are queued for each leased one."""
 LEASES_MAX: Final = 64
 """The most leases per poll. This bounds the response, whatever the worker requests."""
 
@@ -58,6 +58,7 @@ class Dispatch:
         self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready, gpus: GpuBudget = NO_GPUS
     ) -> None:
         self.queues = Queues(ready)
+        self.progress = SplitProgress(self.queues.weight)
         self.gpus = gpus
         self.switching = ModelSwitching(self.queues.clock, self.queues.ready_of_model, ready.file_bytes, gpus)
         self.kept = KeptModels(self.switching.need, self.switching.memory, gpus)
@@ -87,9 +88,12 @@ class Dispatch:
         """Open a job that may have ready tasks. `old`: the job is older than this leader's term.
         Call `wake` afterwards."""
         self.queues.add_job(head, withheld=old and self.recovering)
+        self.progress.open(head)
 
     def close(self, job: str) -> list[Output]:
         """The job is finished, cancelled or deleted. Dequeue its tasks, and revoke their leases."""
+        if (head := self.queues.head(job)) is not None:
+            self.progress.close(head)
         return self._revoke_tasks(job, sorted(self.queues.drop_job(job)))
 
     def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[Output]:
@@ -107,6 +111,7 @@ class Dispatch:
             return []
         if lease.head.is_dataset and rows is not None:
             self.queues.correct(job, lease.queries, rows)
+            self.progress.count(lease, rows, now_ms)
         copy = self._end_backup(job, task)
         node, revoked = lease.node, [] if lease.reporting else self._revoke(lease)
         self._end_lease(lease)
@@ -187,6 +192,7 @@ class Dispatch:
             ready.setdefault(model, set()).add(version)
         self._set_models(worker, ready)
         worker.free, worker.has_spare = max(0, min(LEASES_MAX, polled.free)), polled.has_spare
+        worker.full_models = polled.full_models
         drop, requeued = self._reconcile(worker, polled.held, now_ms)
         at_work = [self._key(lease.head) for lease in worker.leases.values()]
         worker.query_us = {(one.model, one.version): one.query_us for one in polled.loaded or () if not one.is_gone}
@@ -240,6 +246,7 @@ class Dispatch:
         this about once a second."""
         outputs: list[Output] = []
         self.switching.tick(now_ms)
+        self.progress.tick(now_ms)
         self.queues.clock.level({model for model in self.queues.clock if model not in self._holders})
         self.switching.starved.tick(lambda model: len(self._holders.get(model, ())), now_ms)
         if self.recovering and now_ms >= self._grace_until_ms:
@@ -268,11 +275,19 @@ class Dispatch:
                         if len(given[worker.node]) < worker.free:
                             still.append(worker)
                 todo = still
+        for worker in self.workers.values() if self.progress.is_contested else ():
+            if worker.waiting and worker.node not in given and (rivals := self._grant_rivals(worker, now_ms)):
+                given[worker.node] = rivals
         if not given:
             given = self._grant_urgent(now_ms)
         for node in given:
             self.workers[node].waiting = False
         return [PollResult(node, tuple(leases)) for node, leases in given.items()]
+
+    def shares(self, node: NodeId) -> dict[str, Share]:
+        """As in PollResponse."""
+        worker = self.workers.get(node)
+        return {} if worker is None else self.progress.shares(worker, lambda model: len(self._holders.get(model, ())))
 
     def loaded_count(self, model: str) -> int:
         """How many workers have the model loaded, and so can start its tasks at once."""
@@ -286,10 +301,29 @@ class Dispatch:
         leases: list[tuple[Lease, int]] = []
         while len(leases) < worker.free and (granted := self._grant(worker, now_ms)) is not None:
             leases.append(granted)
+        leases = leases or self._grant_rivals(worker, now_ms)
         if not leases and not drop:
             return []
         worker.waiting = False
         return [PollResult(worker.node, tuple(leases), drop)]
+
+    def _grant_rivals(self, worker: Worker, now_ms: int) -> list[tuple[Lease, int]]:
+        """Lease a split that takes turns with those of another model. That keeps the worker full,
+        so it stops while any model waits for a load or has ordinary jobs."""
+        if worker.full_models is None or not self.progress.is_contested:
+            return []
+        models = [model for model in self.queues.order() if model in worker.ready]
+        if not all(
+            self.progress.has_only_datasets(model) and self.switching.has(worker.node, model) for model in models
+        ):
+            return []
+        busy_with = {lease.head.model for lease in worker.leases.values()}
+        for model in models:
+            is_due = model in self.switching.starved or not self.progress.is_far_ahead(model, worker)
+            has_room = model not in worker.full_models and busy_with != {model}
+            if is_due and has_room and (granted := self._grant(worker, now_ms, only=model)):
+                return [granted]
+        return []
 
     def _grant_urgent(self, now_ms: int) -> dict[NodeId, list[tuple[Lease, int]]]:
         """If the next model has no leased task, lease one to a busy worker that has it loaded.
@@ -317,8 +351,6 @@ class Dispatch:
                 continue
             if len(worker.leases) >= worker.slots and self._idle_can_take_all(model):
                 # A busy worker must not prefetch tasks that another worker could start now.
-                continue
-            if self._would_run_ahead(worker, model):
                 continue
 
             only_failed = only_retries or self.kept.defers_tasks(worker.node, (model, max(versions)), holders)
@@ -371,15 +403,6 @@ class Dispatch:
             worker = self.workers[node]
             free += worker.waiting and len(worker.leases) < worker.slots and self.switching.has(node, model)
         return self.queues.ready_of_model(model) <= free
-
-    def _would_run_ahead(self, worker: Worker, model: str) -> bool:
-        """Whether the worker would prefetch a split of a short job while another model's job is
-        planned. The short job would then have too few splits left to make up for its lead."""
-        if len(self.queues.clock) > 1 or self.queues.ready_of_model(model) > SHORT_ROUNDS * len(self.leases):
-            return False
-        splits = sum(lease.head.is_dataset and lease.task != PLAN for lease in worker.leases.values())
-        rivals = (lease for lease in self.leases.values() if lease.task == PLAN and lease.head.model != model)
-        return splits >= worker.slots and any(rivals)
 
     def _holders_of(self, model: str, history: History) -> set[NodeId]:
         """The workers that can do such a task."""
@@ -437,8 +460,10 @@ class Dispatch:
                     worker.leases[key] = lease
                     lease.computing_from_ms = now_ms - item.computing_ms if item.computing_ms else None
                     lease.queued_ms = item.queued_ms
+                    if lease.head.is_dataset and lease is self.leases[key]:
+                        self.progress.on_report(lease, item.rows, now_ms)
                     if self._should_reclaim(lease):
-                        worker.free = 0  # or it would get the task again at once
+                        worker.free, worker.full_models = 0, None  # or it would get the task again at once
                         drop.append(item)
                     else:
                         kept.add(key)
@@ -449,7 +474,7 @@ class Dispatch:
             if pick is None:
                 drop.append(item)
                 continue
-            self._lease(pick, worker, now_ms)
+            self._lease(pick, worker, now_ms).rows = item.rows
             kept.add(key)
             self.decisions.record(
                 f"task {item.task} of job {item.job} stays with {worker.name}, which has worked "

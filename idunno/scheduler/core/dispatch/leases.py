@@ -24,6 +24,8 @@ class Lease(msgspec.Struct):
     computing_from_ms: int | None = None  # when the worker began to compute, by its own report
     queued_ms: int = 0  # as in the worker's last poll
     has_failed: bool = False  # another copy of this attempt has failed
+    rows: int = 0  # of a split: how many were scored at `counted_ms`
+    counted_ms: int = 0
 
     @property
     def held(self) -> Held:
@@ -45,8 +47,9 @@ class Worker(msgspec.Struct):
     polled_ms: int
     loaded: dict[str, set[int]] = msgspec.field(default_factory=dict)  # model -> versions
     ready: dict[str, set[int]] = msgspec.field(default_factory=dict)  # `loaded`, or empty while paused
-    free: int = 0  # this and `has_spare`: as in messages.Poll
+    free: int = 0  # this and the next two: as in messages.Poll
     has_spare: bool = False
+    full_models: list[str] | None = None
     waiting: bool = False  # a poll of the worker is open
     leases: dict[tuple[str, int], Lease] = msgspec.field(default_factory=dict)
     query_us: dict[tuple[str, int], int] = msgspec.field(default_factory=dict)  # a row of each loaded version
