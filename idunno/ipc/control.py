@@ -9,8 +9,8 @@
 # Rule 4: the agent does not trust the child. It kills a child whose response cannot be decoded.
 from __future__ import annotations
 
-import signal
 import math
+import signal
 import struct
 from typing import Annotated, Any, Final, TypeAlias
 

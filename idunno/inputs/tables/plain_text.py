@@ -53,10 +53,11 @@ def _quotation_marks(data: Array, separator: bytes) -> Array | None:
     marks = np.flatnonzero(data == QUOTE)
     if len(marks) % 2:
         return None
-    padded = np.concatenate([[NEWLINE], data, [NEWLINE]], dtype=np.uint8, casting="unsafe")
-    opens = np.isin(padded[marks[::2]], (separator[0], NEWLINE, QUOTE))
-    closes = np.isin(padded[marks[1::2] + 2], (separator[0], NEWLINE, RETURN, QUOTE))
-    return marks if opens.all() and closes.all() else None
+    opening, closing = marks[::2], marks[1::2]
+    before, after = data[opening[opening > 0] - 1], data[closing[closing < len(data) - 1] + 1]
+    borders = separator[:1] + b'\n"'
+    is_misplaced = before.tobytes().translate(None, borders) or after.tobytes().translate(None, borders + b"\r")
+    return None if is_misplaced else marks
 
 
 def parse_records(

@@ -13,7 +13,7 @@ from idunno.jobs.datasets.pieces import Layout, Span, TextRange
 from idunno.jobs.store import Entry
 
 SPLIT_S: Final = 2.0
-"""Other jobs wait for the end of a split, and shares are fair only over several of them."""
+"""Other jobs of the model wait for the end of a split, and a lost worker loses it."""
 SHORT_S: Final = 0.5
 """The least for which a split's round trips are worth it."""
 LONG_S: Final = 30.0
@@ -26,8 +26,13 @@ SHARED_SPLITS_PER_SLOT: Final = 32
 SHARED_S: Final = 1.0
 """No split is made shorter for that."""
 TAIL_PIECES: Final = 3
-"""The last splits of a short run are divided into this many, of at least TAIL_S."""
+"""The last splits may be this many times shorter than the cluster's shortest task."""
 TAIL_S: Final = 0.25
+"""They are halved down to this."""
+GIVEN_TAIL_S: Final = 1.0
+"""The same with a user's batch size, which gives way only where rates would be unfair."""
+TAIL_ROUNDS: Final = 2
+"""The rows from a split on are enough for so many of its size in each slot."""
 ROWS_MIN: Final = 4
 """Holds unless it would leave slots idle: on a busy machine, the sample makes any row seem slow."""
 SPLITS_WANTED_MAX: Final = 200_000
@@ -70,7 +75,7 @@ class RunCapacity(NamedTuple):
 
 
 class Sizer:
-    """Divides a run of about `rows` into splits. `batch_size`: a user's rows for each split.
+    """Divides a run of about `rows` into splits. `batch_size`: a user's limit for each split.
 
     In all methods, `later` is the number of the run's rows that follow the given ones.
     """
@@ -86,18 +91,30 @@ class Sizer:
             size = min(size, max(self._share / SHARED_SPLITS_PER_SLOT, SHARED_S / row_s))
         least = min(max(ROWS_MIN, capacity.shortest_s / row_s), math.ceil(self._share))
         self.rows = batch_size or max(1, int(min(max(size, least), SPLIT_BYTES / self._row_bytes)))
-        self._tail_rows = self.rows
-        if not (batch_size or capacity.is_shared) and self._share < GAIN * self.rows:
-            self._tail_rows = min(self.rows, math.ceil(max(self.rows / TAIL_PIECES, TAIL_S / row_s, ROWS_MIN)))
+        tail_s = max(GIVEN_TAIL_S if batch_size else TAIL_S, capacity.shortest_s / TAIL_PIECES)
+        self._tail_rows = math.ceil(max(tail_s / row_s, ROWS_MIN))
 
-    def _size(self, later: int) -> int:
-        """The rows of a split. The last ones of a short run are smaller, so slots end together."""
-        return self._tail_rows if later < (self._slots - 1) * self.rows else self.rows
+    def _size(self, left: int) -> int:
+        """The rows of a split that begins `left` rows before the run's end. The last ones get ever
+        smaller, so that the run can use all slots until it ends."""
+        if self._slots == 1:
+            return self.rows
+        return min(self.rows, max(self._tail_rows, int(left / TAIL_ROUNDS / self._slots)))
+
+    def _tapered(self, rows: range, later: int, least: float = 1) -> Iterator[range]:
+        """A split, halved as often as the run's end needs, but not below about `least` rows."""
+        size = self._size(later + len(rows))
+        if self._size(later) == self.rows or len(rows) <= 1.5 * max(size, least):
+            yield rows
+            return
+        front, back = rows[: len(rows) // 2], rows[len(rows) // 2 :]
+        yield from self._tapered(front, later + len(back), least)
+        yield from self._tapered(back, later, least)
 
     def divides(self, file: Entry, later: int, *, has_footer: bool) -> bool:
         """Whether the planner should open a table. All slots wait meanwhile."""
         rows = self._cost.rows_of(file)
-        if self._is_given or rows <= 1.5 * self._size(later):
+        if self._is_given or rows <= 1.5 * self._size(later + rows):
             return self._is_given
         seconds, opening_s = rows * self._row_s, FOOTER_S if has_footer else file.size / READ_BYTES_PER_S
         is_too_large = seconds > 2 * LONG_S or rows * self._row_bytes > UNDIVIDED_BYTES_MAX or rows > self._share
@@ -113,10 +130,12 @@ class Sizer:
             fetched = offsets[last] - offsets[first]
             for usual in self._pieces(Span(rows[first], rows[last], text), self.rows, fetched):
                 count, after = usual.last - usual.first, later + rows[-1] - usual.last
-                if fetched > MEDIA_ROW_BYTES * (rows[last] - rows[first]) and after < (self._slots - 1) * count:
+                is_media = not self._is_given and fetched > MEDIA_ROW_BYTES * (rows[last] - rows[first])
+                if is_media and after < (self._slots - 1) * count:
                     yield from self._pieces(usual, max(self._size(after), count // self._slots), fetched, MEDIA_GAIN)
                 else:
-                    yield from self._pieces(usual, self._size(after), fetched)
+                    for piece in self._tapered(range(usual.first, usual.last), after, self._least_rows(fetched, GAIN)):
+                        yield Span(piece.start, piece.stop, text)
 
     def _cuts(self, rows: Sequence[int], offsets: Sequence[int]) -> Iterator[int]:
         """Between blocks, each at the boundary that is nearest to an equal share."""
@@ -129,18 +148,23 @@ class Sizer:
     def _pieces(self, span: Span, size: int, fetched_bytes: int, gain: int = GAIN) -> Iterator[Span]:
         """Equal pieces of about `size` rows, or more if each must fetch many bytes again."""
         rows = span.last - span.first
-        least_s = min(2 * LONG_S, gain * fetched_bytes / READ_BYTES_PER_S)
-        least = min(least_s / self._cost.seconds, UNDIVIDED_BYTES_MAX / self._cost.output_bytes)
+        least = self._least_rows(fetched_bytes, gain)
         count = max(1, math.ceil(rows / size) if self._is_given else round(rows / max(size, least)))
         for first, last in pairwise(span.first + rows * at // count for at in range(count + 1)):
             yield Span(first, last, span.text)
+
+    def _least_rows(self, fetched_bytes: int, gain: int) -> float:
+        """Of a piece for which these bytes are worth fetching again."""
+        least_s = min(2 * LONG_S, gain * fetched_bytes / READ_BYTES_PER_S)
+        return min(least_s / self._cost.seconds, UNDIVIDED_BYTES_MAX / self._cost.output_bytes)
 
     def groups(self, files: Sequence[Entry], later: int) -> Iterator[list[Entry]]:
         """The splits of files that are one row each."""
         later += len(files)
         for usual in _groups(files, min(self.rows, GROUP_FILES_MAX)):
             later -= len(usual)
-            yield from _groups(usual, self._size(later))
+            for piece in self._tapered(range(len(usual)), later):
+                yield usual[piece.start : piece.stop]
 
     def table_groups(self, files: Sequence[Entry]) -> Iterator[list[Entry]]:
         """The splits of small tables, which would cost far more than their rows if each had one."""

@@ -35,7 +35,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     schema: dict[str, str] = {}  # the types of input columns and outputs, as in "float64" or "string[]"
     per_file: bool = False  # each file is one call of the model
     # The rest does not change the results.
-    batch_size: Annotated[int, msgspec.Meta(ge=0)] = 0  # the rows of a new split; 0: chosen by their cost
+    batch_size: Annotated[int, msgspec.Meta(ge=0)] = 0  # the most rows of a new split; 0: chosen by their cost
     all: bool = False
     retry_errors: bool = False
     dry_run: bool = False

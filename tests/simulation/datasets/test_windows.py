@@ -78,7 +78,7 @@ def gaps(samples: list[tuple[float, ...]]) -> list[float]:
             Case(batch_size=100),
             Case(workers=1, ratio=20, delay_s=-3),
             Case(workers=2, ratio=2, batch_size=500, delay_s=5, seconds=70),
-            Case(workers=2, delay_s=-20, seconds=150),
+            Case(batch_size=100, delay_s=-20, seconds=80),
         ],
         [Case(), Case(workers=6, batch_size=100, delay_s=-4), Case(delay_s=2, noise=2), Case(workers=1, batch_size=5)],
     ),

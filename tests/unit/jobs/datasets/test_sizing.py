@@ -68,9 +68,17 @@ def test_slots_end_a_short_run_together(files):
     assert max(ends) < 1.04 * sum(ends) / 6
 
 
-@pytest.mark.parametrize("capacity", [RunCapacity(1), RunCapacity(2)])
-def test_long_run_has_no_small_parts(capacity):
-    assert set(split_rows(0.01, 10, 10_000, capacity)) == {1_000}
+def test_one_slot_gets_no_small_parts():
+    assert set(split_rows(0.01, 10, 10_000, RunCapacity(1))) == {1_000}
+
+
+@pytest.mark.parametrize("slots", [2, 6])
+def test_long_run_uses_all_slots_until_its_last_second_with_few_small_parts(slots):
+    sizes, ends = split_rows(0.01, 10, 10_000, RunCapacity(slots)), [0] * slots
+    for rows in sizes:
+        heapq.heapreplace(ends, ends[0] + rows)
+    assert max(ends) - min(ends) < 100
+    assert sum(rows < 1_000 for rows in sizes) <= 10 * slots
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
