@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 import signal
 import struct
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -207,6 +207,8 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     hurried_rows: float = float("inf")
     keys: tuple[str, ...] = ()  # of the folders
     has_volume: bool = False  # rows may write, so they run only until one shows the outputs' form
+    # When the check across files runs. With "only", nothing but the verdict is found.
+    across: Literal["always", "if quick", "only"] = "always"
 
 
 class Direct(msgspec.Struct, frozen=True, tag="direct"):
@@ -354,6 +356,7 @@ class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
     row_ns: Annotated[int, msgspec.Meta(ge=1, le=1 << 50)]
     output_bytes: Annotated[int, msgspec.Meta(ge=1, le=1 << 50)]  # of one row
     note: str = ""
+    lacks_across: bool = False  # the verdict holds only if the check across files finds the same
 
 
 class Answered(msgspec.Struct, frozen=True, tag="answered"):

@@ -123,7 +123,8 @@ async def _sample(
 
     async def run_beside_starts(request: Sample) -> Sampled:
         warm_up(run, inputs, min(files, guess) if inputs.kind in GROUPED else max(files, guess))
-        return await run_sample(replace(request, keys=tuple(next(iter(inputs.partitions.values())))))
+        keys = tuple(next(iter(inputs.partitions.values())))
+        return await run.runs.sample(run, inputs, replace(request, keys=keys), run_sample)
 
     warm_up(run, inputs, 1)
     return await sample(source, inputs, run.spec, failed_inputs(last), run_beside_starts, hurried_rows)
