@@ -468,3 +468,33 @@ def test_memory_is_freed_once_when_no_request_comes_for_a_while(monkeypatch: pyt
     assert list(requests) == [Count("/x", "npy")]  # the second one came because memory was freed
     os.close(reading)
     assert len(freed) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize("is_paused", [True, False])
+async def test_process_survives_a_task_cancelled_between_turns_and_scores_each_row_of_the_next_once(
+    tmp_path, is_paused
+):
+    run, turns = Run(str(EXAMPLES / "digits.zip"), "zip", 0, 200, str(tmp_path / "whole")), []
+    in_turns = Run(run.path, "zip", 0, 200, str(tmp_path / "turns"), turn_s=1e-6)
+
+    async def cancel(rows):
+        asyncio.current_task().cancel()
+        if is_paused:
+            await asyncio.Event().wait()
+        return in_turns.turn_s
+
+    async def go_on(rows):
+        turns.append(rows)
+        return in_turns.turn_s
+
+    async with child(tmp_path, digits(tmp_path)) as runner:
+        await runner.run(run, timeout_s=LIMIT_S)
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.create_task(runner.run_in_turns(in_turns, cancel, timeout_s=LIMIT_S))
+        assert (await runner.run_in_turns(in_turns, go_on, timeout_s=LIMIT_S)).done == 200
+    assert 0 < sum(turns) < 200
+    assert [line["query"] for line in lines(tmp_path / "turns")] == [
+        line["query"] for line in lines(tmp_path / "whole")
+    ]
