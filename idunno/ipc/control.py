@@ -51,7 +51,8 @@ THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP
 
 
 class Prepare(msgspec.Struct, frozen=True, tag="prepare"):
-    """Import the libraries of a kind before there is a model. The response is Ready."""
+    """Import the libraries of a kind before there is a model, or those of tables if it names none.
+    The response is Ready."""
 
     runtime: str
     threads: int

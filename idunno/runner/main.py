@@ -90,6 +90,7 @@ from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.rejections import is_oom
+from idunno.runner.early_imports import EarlyImports
 from idunno.runner.health.path import READY_S, HealthPath, Unhealthy
 from idunno.runner.health.self_test import self_test
 from idunno.runner.health.streaks import Streaks
@@ -151,6 +152,7 @@ class ModelRunner:
         self.streaks = Streaks(lambda symptom: None)
         self.is_working = False  # for the agent
         self._loaded: Load
+        self._early_imports: EarlyImports | None = None
         self.on_web_app: Callable[[WebApp], None] = lambda app: None
         self.on_mismatch: Callable[[], None] = lambda: None
         self.on_parts: Callable[[list[ModelPart]], None] | None = None
@@ -162,6 +164,7 @@ class ModelRunner:
             match request:
                 case Prepare():
                     _prepare(request)
+                    self._early_imports = None if kind(request.runtime).libraries else EarlyImports()
                     return Ready()
                 case Load():
                     return self._load(request)
@@ -286,6 +289,8 @@ class ModelRunner:
             on_parts=self.on_parts,
             to_gpu=None if on_gpu is None else on_gpu.move,
         )
+        if self._early_imports is not None:
+            self._early_imports.check(Path(request.folder))
         if is_new and kind(request.runtime).runs_code:
             signature = replace(model.signature, own_defaults=own_defaults)
             model = BatchedModel(model.inner, published(signature, Path(request.folder), request.secrets))

@@ -14,7 +14,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks, begin
-from idunno.ipc.control import Count
+from idunno.ipc.control import Count, Run
 from idunno.models.signature import Signature
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.runner import Runner
@@ -23,6 +23,8 @@ log = logging.getLogger("idunno.worker")
 
 KEEP_S: Final = 300.0
 """Long enough for a user to try the model, and then start a job."""
+REHEARSALS_MAX: Final = 12
+"""Enough for the count and the cost probe of one job."""
 REHEARSAL_S: Final = 10.0
 """A job that takes longer to plan has little to gain from a standby, which is then killed."""
 
@@ -31,7 +33,7 @@ REHEARSAL_S: Final = 10.0
 class _Process:
     key: Key
     terms: object
-    work: list[asyncio.Task[None]]  # its load, and then its rehearsal
+    work: list[asyncio.Task[None]]  # its load, and then its rehearsals
     runner: Runner | None = None
     signature: Signature | None = None  # the one that it uses, once it has loaded
 
@@ -76,24 +78,23 @@ class Standby:
         self._process = process = _Process(key, terms, [begin(prepare(), f"standby of model {key[0]}")])
         self._expiry = asyncio.get_running_loop().call_later(KEEP_S, self.drop)
 
-    def rehearse(self, key: Key, request: Count) -> None:
-        """Let it plan a job too, while the first process does, if the model has yet to get real
-        rows. Their first call imports and compiles, which would otherwise delay its first task."""
+    def rehearse(self, key: Key, request: Count | Run) -> None:
+        """Let it repeat a step of a job's planning, beside the first process. The first real rows
+        import and compile, and show how many fit into a chunk. That would delay its first task."""
         process = self._process
-        if process is None or process.key != key or len(process.work) > 1:
+        if process is None or process.key != key or len(process.work) > REHEARSALS_MAX:
             return
 
-        async def plan() -> None:
-            await asyncio.wait(process.work[:1])
-            if process.runner is None or process.signature is None or process.signature.batching.is_decided:
+        async def repeat(before: asyncio.Task[None]) -> None:
+            await asyncio.wait([before])
+            if self._process is not process or process.runner is None:  # a task is waiting for it
                 return
             try:
-                count = await process.runner.count(request, timeout_s=REHEARSAL_S)
-                process.signature = count.signature or process.signature
+                process.signature = await _signature_after(process.runner, request) or process.signature
             except IdunnoError as error:  # the first process reports it
                 log.info("standby model process not warmed up", extra={"model": key[0], "code": error.code})
 
-        process.work.append(begin(plan(), f"rehearsal of model {key[0]}"))
+        process.work.append(begin(repeat(process.work[-1]), f"rehearsal of model {key[0]}"))
 
     async def take(self, key: Key, terms: object) -> tuple[Runner, Signature] | None:
         """The model's process once it has loaded, for the caller to close. One that was loaded on
@@ -135,3 +136,10 @@ class Standby:
         for task in process.work:
             task.cancel()
         self._exits.begin(close(), "end standby")
+
+
+async def _signature_after(runner: Runner, request: Count | Run) -> Signature | None:
+    """Send the request. None: it has not changed the process's signature."""
+    if isinstance(request, Count):
+        return (await runner.count(request, timeout_s=REHEARSAL_S)).signature
+    return (await runner.run(request, timeout_s=REHEARSAL_S)).signature

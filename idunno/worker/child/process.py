@@ -288,7 +288,7 @@ class ChildRunner:
                 self._abandon()
 
     async def _take_result(self, request: Run, result: TaskResult) -> TaskResult:
-        if len(result.content) < result.size:
+        if len(result.content) < result.size and not self._is_standby:  # whose output nobody wants
             await self._take_output(request.out_path, result.size)
         if result.signature is not None:
             self._publish(result.signature)

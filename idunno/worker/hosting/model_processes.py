@@ -36,6 +36,8 @@ from idunno.worker.storage.signatures import StoredSignature
 
 MEASURE_MS: Final = 1_000
 """Minimum interval between measurements of a process's memory or cores."""
+CODE_KINDS: Final = ("python", "mlflow")
+"""They name no libraries, but often wrap a table model."""
 
 
 class ModelProcesses:
@@ -121,10 +123,11 @@ class ModelProcesses:
     @property
     def may_have_standby(self) -> bool:
         """Whether another process would be slow to start, and its load can have no effect."""
-        spec = self._spec
+        spec, runtime = self._spec, self._assignment.runtime
+        may_take_tables = bool(kind(runtime).libraries) or runtime in CODE_KINDS
         is_closed = spec.fits_spare and not spec.settings.has_effects and not self._code.unconfined
-        may_grow = self._cores.slots > 1 and not self.is_single and self._assignment.runtime != WEB
-        return self._runners.is_on and bool(spec.environment) and is_closed and may_grow
+        may_grow = self._cores.slots > 1 and not self.is_single
+        return self._runners.is_on and bool(spec.environment) and may_take_tables and is_closed and may_grow
 
     def begin_standby(self, folder: str, first_load: Callable[[], Awaitable[None]]) -> None:
         """It runs the model's code only after `first_load`, and only if the model takes tables:

@@ -60,8 +60,7 @@ class ModelSession:
         """Count the rows, and store what they show about the model's batching."""
         runner = await self._processes.living()
         request = Count(file.path, file.kind, rules, file.options, may_plan, file.split, is_part)
-        if self._state.is_plan:
-            self._host.processes.standby.rehearse(self._host.key, request)
+        self._rehearse(request)
         count = await runner.count(request, timeout_s=self._processes.limit_s)
         if count.signature is not None:
             await self._host.store_batching(count.signature, runner)
@@ -80,6 +79,7 @@ class ModelSession:
     async def time(self, request: Run) -> TaskResult:
         """Run rows only to measure them."""
         runner, request = await self._processes.living(), replace(request, only_timed=True)
+        self._rehearse(request)
         result = await runner.run(request, timeout_s=self._processes.limit_s)
         if result.signature is not None:  # the batch-invariance check has inflated the time
             await self._host.store_batching(result.signature, runner)
@@ -112,6 +112,11 @@ class ModelSession:
             model = self._host.key[0]
             raise ModelFailed(f"the process of model {model} returned {returned} rows for a task of {len(rows)}")
         return result
+
+    def _rehearse(self, request: Count | Run) -> None:
+        lease = self._state.lease
+        if self._state.is_plan and not (lease.is_dataset or lease.pipeline):  # their files do not last
+            self._host.processes.standby.rehearse(self._host.key, request)
 
 
 @asynccontextmanager

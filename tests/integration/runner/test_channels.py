@@ -297,3 +297,19 @@ async def test_a_task_is_given_back_when_a_request_kills_its_process(tmp_path: P
             await task
         with pytest.raises(Ended, match="signal 11"):
             await asking
+
+
+async def test_a_standby_has_no_channel_and_no_output_until_it_is_activated(tmp_path: Path) -> None:
+    channels, rows, out = ProcessChannels(), tmp_path / "rows.npy", tmp_path / "out"
+    np.save(rows, np.ones((50, 1), np.int64))
+    runner = await ChildFactory(Sandboxes(str(tmp_path)), channels=channels)()
+    try:
+        role = ProcessRole("m", 3, is_standby=True)
+        loaded = await runner.load(Load(str(lookup(tmp_path / "m")), "onnx", 1), role, timeout_s=LIMIT_S)
+        await runner.run(Run(str(rows), "npy", 0, 50, str(out)), timeout_s=LIMIT_S)
+        assert (list(channels), out.exists()) == ([], False)
+        runner.activate(loaded.signature)
+        assert [(channel.model, channel.version) for channel in channels] == [("m", 3)]
+        assert await inferred(runner, tmp_path, "one.csv", b"7\n") == [[7.0]]
+    finally:
+        await runner.close()

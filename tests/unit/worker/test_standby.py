@@ -140,14 +140,9 @@ async def test_a_dead_one_or_one_with_too_few_threads_is_replaced(
         assert (processes.activated, processes.threads) == (0, [slots, 1, slots // 2])
 
 
-@pytest.mark.parametrize(("batched", "counts"), [(None, 3), (True, 2)])
-async def test_it_rehearses_one_job_if_the_model_has_had_no_rows(
-    tmp_path: Path, processes: Processes, batched: bool | None, counts: int
-) -> None:
-    processes.signature = replace(SIGNATURE, batched=batched)
+async def test_it_repeats_the_planning_of_a_job(tmp_path: Path, processes: Processes) -> None:
     async with worker(tmp_path, processes) as w:
         await deploy(w, processes)
-        for number, job in enumerate("ab", 1):
-            w.scheduler.lend(w.lease(PLAN, job=job))
-            await until(lambda number=number: len(w.scheduler.planned) == number)
-        assert (processes.counts, processes.activated) == (counts, 0)
+        w.scheduler.lend(w.lease(PLAN))
+        await until(lambda: bool(w.scheduler.planned) and processes.idle in processes.runners)
+        assert (processes.counts, processes.activated) == (2, 0)
