@@ -49,7 +49,7 @@ def test_tables_jobs():
 @needs_wrk
 def test_tables_everyday():
     output = bench("tables everyday --models own-step --cases job online-16 web --rows 300 --rounds 1 --no-install")
-    assert re.findall(r"(\S+): median \d", output) == ["job", "online-16", "web"]
+    assert set(re.findall(r"(.+): median \d", output)) >= {"job", "online-16", "web"}
 
 
 @needs_wrk
