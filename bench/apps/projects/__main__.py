@@ -53,6 +53,8 @@ def response_of(project: Project, url: str) -> str:
 
 
 def agree(ours: str, theirs: str) -> bool:
+    """White space does not count: idunno follows `app.run(debug=True)`, which indents JSON."""
+    ours, theirs = "".join(ours.split()), "".join(theirs.split())
     if FRACTION.split(ours) != FRACTION.split(theirs):
         return False
     pairs = zip(FRACTION.findall(ours), FRACTION.findall(theirs), strict=True)

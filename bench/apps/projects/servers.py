@@ -23,7 +23,8 @@ from idunno.scheduler.api.calls import LOAD, LoadModel
 
 SERVER_PACKAGES = ("uvicorn", "uvloop", "httptools", "gunicorn")
 UVICORN = "uvicorn --port {port} --workers {cores} --loop uvloop --http httptools --no-access-log --log-level error"
-GUNICORN = "gunicorn --bind 127.0.0.1:{port} --workers {cores} --log-level error"
+GUNICORN = "gunicorn --bind 127.0.0.1:{port} --workers {cores} --worker-class gthread --log-level error"
+"""One thread that keeps connections open is faster than the default worker, and than several."""
 ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
 DEPLOY_S = 900
 
@@ -96,7 +97,8 @@ class Node(HttpCluster):
     @contextmanager
     def serving(self, project: Project, environment: Environment, *, accelerate: bool = True) -> Iterator[str]:
         """The app's URL. In the end it is unloaded, since an undeploy would drop its packages."""
-        app = os.path.normpath(f"{project.app_dir}/{project.app}")
+        module, _, attribute = project.app.partition(":")
+        app = project.app if project.app_dir == "." else f"{project.app_dir}/{module.replace('.', '/')}.py:{attribute}"
         flags = ["--web", app, "--route", project.path, "--yes", *project.deploy]
         flags += [f"--env={name}={value}" for name, value in project.variables.items()]
         with copy_of(project) as folder:
