@@ -53,6 +53,9 @@ def watch(case: Case) -> dict[str, list[tuple[float, ...]]]:
             seen["done"].append(tuple(info.done for info in infos))
             counts = sum((machine.counts for machine in world.machines), Counter())
             seen["scored"].append(tuple(counts[f"rows of cost {costs[model]}"] for model in order))
+            if len(seen["done"]) == WINDOW_STEPS:  # the rates count each row once
+                recent = sum(seen["done"][-1]) - sum(seen["done"][-1 - round(10 / STEP_S)])
+                assert sum(node.scheduler.job_rates().values()) == pytest.approx(recent / 10, rel=0.1)
             if all(info.finished for info in infos):
                 assert seen["done"][-1] == (FILES * rows, FILES * rows)
                 return seen
