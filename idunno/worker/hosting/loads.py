@@ -18,7 +18,7 @@ from idunno.models.hosted.devices import Gpu
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
-from idunno.worker.standby import Standby
+from idunno.worker.hosting.standby import Standby
 from idunno.worker.storage.quick_loads import QuickLoads
 
 if TYPE_CHECKING:

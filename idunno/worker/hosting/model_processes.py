@@ -28,11 +28,11 @@ from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.core.process_spec import NO_SETTINGS, PLAIN_PROCESS, ProcessSettings, ProcessSpec
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.runner import ModelDied, ProcessRole, Runner
+from idunno.worker.hosting.standby import Standby
 from idunno.worker.hosting.volume_access import VolumeAccess
 from idunno.worker.hosting.warm_runners import WarmRunners
-from idunno.worker.hosting.working_folder import COPIED_BYTES_MAX
-from idunno.worker.standby import Standby
 from idunno.worker.storage.signatures import StoredSignature
+from idunno.worker.storage.working_folder import COPIED_BYTES_MAX
 
 MEASURE_MS: Final = 1_000
 """Minimum interval between measurements of a process's memory or cores."""

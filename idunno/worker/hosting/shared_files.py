@@ -17,9 +17,9 @@ from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.worker.core.process_spec import Fetched
-from idunno.worker.hosting.working_folder import make_copy
 from idunno.worker.storage.external_data import external_data
 from idunno.worker.storage.stored_files import on_disk
+from idunno.worker.storage.working_folder import make_copy
 
 OUTPUT: Final = "idunno-output.jsonl"
 

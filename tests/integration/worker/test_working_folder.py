@@ -16,9 +16,10 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
-from idunno.worker.hosting import model_processes, working_folder
+from idunno.worker.hosting import model_processes
 from idunno.worker.hosting.model_processes import ModelProcesses
 from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.storage import working_folder
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_not()), reason=confine.why_not())]
 
