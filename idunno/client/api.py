@@ -131,7 +131,7 @@ async def connect_async(where: str | Path | None = None, *, timeout_s: float | N
     cluster = await open_cluster(place, dialer(place), timeout_s=timeout_s)
     cluster._may_build = True
     with contextlib.suppress(IdunnoError):  # the first request will report any problem
-        await cluster._list_members(Deadline(MEMBERS_S, MEMBERS_S))
+        await cluster._list_members(Deadline(MEMBERS_S, MEMBERS_S), states_only=True)
     return cluster
 
 

@@ -327,7 +327,8 @@ class Vouching:
             await asyncio.sleep(until_beat_s(SPREAD_S))
             ticks += 1
             if not self._proving and self._driver.leader is not None:
-                self.witness.keep({*self._members(), *self._driver.voters})
+                if ticks % SPREAD_ALL_TICKS == 0:
+                    self.witness.keep({*self._members(), *self._driver.voters})
                 self._greet()
             self._tell(again=ticks % SPREAD_ALL_TICKS == 0)
             if self.witness.changed:

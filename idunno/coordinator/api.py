@@ -143,8 +143,8 @@ NODE_RESUME: Final = Method("node.resume", ResumeNode, NodePause, Role.ADMIN, kn
 # -- looking ---------------------------------------------------------------------------------------
 
 
-class Members(msgspec.Struct, frozen=True):
-    pass
+class Members(msgspec.Struct, frozen=True, omit_defaults=True):
+    states_only: bool = False  # without HTTP addresses, for which the node must call all others
 
 
 class Member(msgspec.Struct, AsDataclass, frozen=True):

@@ -100,8 +100,8 @@ class Operations(Base):
             return response.members
         return await compat.members_with_releases(self.session, response.members)
 
-    async def _list_members(self, deadline: Deadline) -> MembersResponse:
-        response = await self._call(MEMBERS, Members(), deadline)
+    async def _list_members(self, deadline: Deadline, *, states_only: bool = False) -> MembersResponse:
+        response = await self._call(MEMBERS, Members(states_only), deadline)
         found = response.members
         self._nodes = Counter(member.state for member in found)
         self._scheduler = next((member.name for member in found if member.role == "scheduler"), None)

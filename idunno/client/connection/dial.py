@@ -147,7 +147,7 @@ async def _key_in_use(at_home: Path, name: str, ca_pem: bytes, host: str, port: 
         try:
             context = client_context(str(directory / "client.pem"), str(directory / "client.key"), ca_pem)
             async with await connect_tcp(host, port, context, timeout_s=timeout_s) as link:
-                await link.call(MEMBERS, Members(), timeout_s=timeout_s)
+                await link.call(MEMBERS, Members(states_only=True), timeout_s=timeout_s)
             return (directory / "client.key").read_bytes()
         except (FileNotFoundError, InvalidArgument, Unauthenticated, PermissionDenied):
             continue  # it is damaged, or no longer valid

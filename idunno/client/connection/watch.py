@@ -97,7 +97,7 @@ class Watch:
     async def _has_failed(self, link: Link) -> bool:
         try:
             other = await self._others(link)
-            response = await other.call(MEMBERS, Members(), timeout_s=RESPONSE_S)
+            response = await other.call(MEMBERS, Members(states_only=True), timeout_s=RESPONSE_S)
         except IdunnoError:
             return False  # no node says that it has failed
         return any(member.name == link.name and member.state in GONE for member in response.members)

@@ -114,7 +114,7 @@ async def ask_seed(seed: str, client_tls: SSLContext | None, known: MemberDirect
         old = {member.node: member for member in known.members()}
         shown = [member for member in old.values() if member.fingerprint == connection.fingerprint]
         known.meet([msgspec.structs.replace(member, address=seed) for member in shown])
-        response = await connection.call(MEMBERS, Members(), timeout_s=SEED_S)
+        response = await connection.call(MEMBERS, Members(states_only=True), timeout_s=SEED_S)
         known.meet(
             [
                 MemberAddress(row.id, row.name, row.address, old[row.id].fingerprint, old[row.id].voter)

@@ -164,7 +164,9 @@ class StatusService:
                 f"node {self._node.name} has not heard from the cluster since its start, "
                 "so it does not know the members; try another node, or see `idunno status`"
             )
-        return response if self._http is None else replace(response, members=await self._http(response.members))
+        if self._http is None or call.request.states_only:
+            return response
+        return replace(response, members=await self._http(response.members))
 
     async def _known_members(self, call: Call[Empty]) -> KnownMembers:
         return KnownMembers(self._known.members())

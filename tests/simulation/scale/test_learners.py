@@ -7,10 +7,13 @@ import asyncio
 import pytest
 
 from idunno.consensus.core.learner_turns import MEMBERS_MIN
+from idunno.coordinator.api import MEMBERS, Members
 from idunno.node import parts
+from idunno.wire.calls import Lane
 from tests.simulation.machine import Machine
-from tests.simulation.scenario import Cluster, mixed
+from tests.simulation.scenario import Cluster, make, mixed
 from tests.simulation.scenarios.support import node_of, tell
+from tests.simulation.world import World
 from tests.support.seeds import seeds
 
 NODES = MEMBERS_MIN + 1
@@ -73,3 +76,17 @@ def test_a_learner_has_the_present_marks_when_it_becomes_a_voter() -> None:
         assert witness.mark(driver.me).index >= synced
 
     tell("marks of a new voter", story, nodes=NODES)
+
+
+def test_the_states_of_members_need_no_connection_to_each_node() -> None:
+    cluster = make("few connections", NODES, clients=0, gateways=True)
+
+    async def story(world: World) -> None:
+        await cluster.begin(jobs=False)
+        await asyncio.sleep(2.0)
+        machine = world.machines[-1]
+        node = node_of(machine)
+        await world.inside(machine.name, lambda: node.local.call(MEMBERS, Members(states_only=True), timeout_s=1.0))
+        assert sum(lane is Lane.CALLS for _, lane in node.peers._lines) < NODES // 2
+
+    cluster.world.run(story)

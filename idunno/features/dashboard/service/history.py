@@ -1,7 +1,7 @@
 # Counts what this node serves, and keeps one day of the cluster's traffic.
 #
 # Rule 1: this is the dashboard's only cost while no page is open: one poll of the gateway's counts
-#         in 10 s, one small file per minute if they changed, and one call to each node per step.
+#         in 10 s, one small file per minute if they changed, and the others' reports per step.
 # Rule 2: other nodes' counts are stored, so they outlive those nodes. A node that was down at the
 #         end of a step is asked when it returns.
 from __future__ import annotations
@@ -20,10 +20,11 @@ from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged, TaskCompleted
 from idunno.features.dashboard.core.model_traffic import ModelTraffic
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Day, Traffic, together
+from idunno.features.dashboard.service.step_reports import STEP, Step, StepReports
 from idunno.gateway.inference.core.route_table import RouteStats
 from idunno.gateway.inference.core.stats import Counts
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import Call, Method, Role
+from idunno.wire.calls import Call
 
 log = logging.getLogger("idunno.node")
 
@@ -32,14 +33,6 @@ FILE_BYTES_MAX: Final = 1024 * 1024
 MINUTE_S: Final = 60
 WINDOW_S: Final = 10.0
 """The window of current rates, as in `idunno rates`."""
-TIMEOUT_S: Final = 2.0
-
-
-class Step(msgspec.Struct, frozen=True):
-    step: int
-
-
-STEP: Final = Method("node.traffic", Step, Traffic, Role.NODE)
 
 
 class History:
@@ -50,6 +43,7 @@ class History:
     ) -> None:
         self._node = node
         self._counts, self._members = counts, members
+        self._reports = StepReports(node)
         self.day = Day()
         self.recent_by_model = ModelTraffic(FINE_STEP_S, FINE_STEPS)
         self.day_by_model = ModelTraffic(STEP_S, STEPS)
@@ -128,7 +122,7 @@ class History:
         for step, owing in self.day.due([one.id for one in others], self._node.now_s()).items():
             asked = [node for node in active(others) if node in owing]
             if asked or step not in self.day.others:
-                parts, _ = await self._node.call_all(asked, STEP, Step(step), timeout_s=TIMEOUT_S)
+                parts = await self._reports.fetch(step, asked, len(others))
                 self.day.reported(step, parts)  # silent nodes still owe it
                 self._is_dirty = True
 

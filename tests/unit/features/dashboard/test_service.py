@@ -7,14 +7,18 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from idunno.base.errors import NotFound, Unavailable
+from idunno.base.errors import Incompatible, NotFound, Unavailable
 from idunno.features.dashboard.core.traffic import STEP_S, Traffic
 from idunno.features.dashboard.service.history import MINUTE_S, History
 from idunno.features.dashboard.service.metrics import of_cluster, of_models
 from idunno.features.dashboard.service.snapshots import Snapshots
+from idunno.features.dashboard.service.step_reports import SHARED_S, StepReports
 from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
 from idunno.gateway.protocols.common import metrics
 from idunno.node.services.status_report import members, status
+from idunno.wire.calls import Actor, Peer, Role
+from idunno.wire.loopback import LocalCaller
+from idunno.wire.server import Server
 from tests.support.fake_cluster import node_context
 from tests.support.state_machine import World
 from tests.support.status import record, seen
@@ -33,6 +37,8 @@ class Others:
             self.calls.append(method.name)
             if method.name == "cluster.status":
                 return status(self.facts)
+            if method.name == "cluster.traffic":
+                raise Incompatible("the leader is of an earlier release")
             if method.name == "node.vitals":
                 raise Unavailable("it is busy")
             if node == self.members[-1].id:
@@ -61,10 +67,25 @@ class Others:
         self.now_s = lambda: 1.8e9 + loop.time() - began
         self.now_ms = lambda: self.now_s() * 1000
         return History(
-            node_context(id=self.facts.me, disk=self, peers=self, server=self, now_ms=self.now_ms),
+            node_context(id=self.facts.me, disk=self, peers=self, server=self, driver=self.facts, now_ms=self.now_ms),
             counts=self.counts,
             members=lambda: self.members,
         )
+
+
+@pytest.mark.virtual_time
+async def test_the_leader_of_a_large_cluster_asks_each_node_once_for_all():
+    others, server = Others(), Server(lambda fingerprint: None, name="n1")
+    nodes = [member.id for member in others.members]
+    machine = SimpleNamespace(roster=SimpleNamespace(present_nodes=lambda: nodes))
+    StepReports(node_context(machine=machine, peers=others, server=server))
+    leader = LocalCaller(server, Peer(Actor(nodes[1], Role.NODE), node=nodes[1]))
+    reports = StepReports(node_context(driver=others.facts, peers=SimpleNamespace(to=lambda _: leader), server=others))
+    for rounds in (1, 2):
+        fetched = await asyncio.gather(*(reports.fetch(7, nodes[at:], 99) for at in range(3)))
+        assert [list(by_node) for by_node in fetched] == [nodes, nodes[1:], nodes[2:]]
+        assert others.calls == ["node.traffic"] * 100 * rounds
+        await asyncio.sleep(SHARED_S + 1)
 
 
 @pytest.mark.virtual_time
@@ -76,7 +97,7 @@ async def test_the_history_asks_each_node_once_a_step_and_outlives_a_restart():
         others.stats.add(1, 0.0005, 0.0)
         await asyncio.sleep(1)
     running.cancel()
-    assert others.calls == ["node.traffic"] * 99 * 2
+    assert others.calls == ["cluster.traffic", *["node.traffic"] * 99] * 2
     now_s, again = others.now_s(), others.history()
     running = asyncio.create_task(again.run())
     await asyncio.sleep(1)
