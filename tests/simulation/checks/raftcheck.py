@@ -168,8 +168,8 @@ class RaftChecks:
             vars(replica.core).update(handle=handled)
             vars(callers).update(settle=settled)
 
-        async def proposed(payload: bytes, timeout_s: float) -> tuple[Index, int, Any]:
-            index, copies, value = await propose(payload, timeout_s)
+        async def proposed(payload: bytes, timeout_s: float, *, deferrable: bool = False) -> tuple[Index, int, Any]:
+            index, copies, value = await propose(payload, timeout_s, deferrable=deferrable)
             self._answered(machine, driver, index, copies, needed.pop(index))
             return index, copies, value
 
