@@ -406,6 +406,15 @@ async def test_a_channel_that_is_told_again_is_still_one_and_loses_no_answer() -
         assert (one.answer, two.answer) == (Outputs(1, (b'"aaaa"',)), Outputs(1, (b'"bbbb"',)))
 
 
+async def test_a_model_whose_only_node_is_away_is_not_called_undeployed() -> None:
+    async with world() as w:
+        route = ModelRoute(model="m", version=1, state="undeployed", reason="n3 is away", fits_nowhere=True)
+        w.dispatcher.change_routes([route], [])
+        request = w.submit()
+        await request.ended()
+        assert str(request.error).startswith("model m is unavailable: n3 is away")
+
+
 @pytest.mark.parametrize(
     ("model", "version", "state", "told"),
     [
