@@ -93,6 +93,7 @@ def run_with_fakes(folder, script, *arguments, programs):
 
 
 @pytest.mark.parametrize("missing", ["redis-server", "seaweedfs", "prom", "mesa-lavapipe", None])
+@pytest.mark.sampled
 def test_ci_runs_all_tests_or_fails_for_a_missing_server(tmp_path, missing):
     install = f'case "$*" in *" {missing}"*) exit 1;; esac'
     programs = {"id": "echo 0", "apt-get": install, "micromamba": install, "bash": ""}

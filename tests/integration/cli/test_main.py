@@ -27,6 +27,7 @@ def run(*arguments: str, home: Path, closed: int | None = None, **more: str) -> 
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["node", "--help"]])
+@pytest.mark.sampled
 def test_a_result_that_cannot_be_written_is_one_line_and_a_failure(arguments: list[str], tmp_path: Path) -> None:
     closed = run(*arguments, home=tmp_path, closed=1)
     assert closed.returncode == 1

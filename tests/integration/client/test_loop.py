@@ -117,6 +117,7 @@ def test_who_waits_when_another_thread_closes_the_cluster_hears_of_it() -> None:
     assert heard == ["this connection is closed: call idunno.connect again"] * 2
 
 
+@pytest.mark.slow
 def test_an_interrupted_put_has_told_the_cluster_so_before_the_program_goes_on() -> None:
     fake, interrupted, ended = FakeCluster(), list[str](), list[str]()
     main = threading.main_thread().ident

@@ -79,6 +79,7 @@ def test_a_stale_number_is_no_process(tmp_path: Path, bystander: subprocess.Pope
     assert bystander.poll() is None
 
 
+@pytest.mark.slow
 def test_the_holder_is_found_although_the_file_names_another(
     tmp_path: Path, start: Start, bystander: subprocess.Popen[str]
 ) -> None:
@@ -92,6 +93,7 @@ def test_the_holder_is_found_although_the_file_names_another(
     assert (holder.wait(10), bystander.poll()) == (-signal.SIGTERM, None)
 
 
+@pytest.mark.slow
 def test_a_python_without_pidfd_signals_all_the_same(
     tmp_path: Path, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -112,6 +114,7 @@ def test_who_looks_is_not_taken_for_the_node(tmp_path: Path, start: Start) -> No
     assert find_holder(tmp_path) is None
 
 
+@pytest.mark.slow
 def test_a_node_outside_is_known_to_run_and_is_no_process_of_a_container(tmp_path: Path, start: Start) -> None:
     inside = namespace()
     start(sys.executable, "-c", HOLD, str(tmp_path))
@@ -120,6 +123,7 @@ def test_a_node_outside_is_known_to_run_and_is_no_process_of_a_container(tmp_pat
     assert seen.stdout == "Holder(pid=None)\n", seen.stderr
 
 
+@pytest.mark.slow
 def test_a_node_in_a_container_is_found_from_outside(tmp_path: Path, start: Start) -> None:
     start(*namespace(), sys.executable, "-c", HOLD, str(tmp_path))
     found = running_pid(tmp_path)
@@ -136,6 +140,7 @@ def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return node
 
 
+@pytest.mark.slow
 def test_what_runs_elsewhere_is_neither_ended_nor_deleted(elsewhere: Path, start: Start) -> None:
     holder = start(sys.executable, "-c", HOLD, str(elsewhere))
     cluster = elsewhere.parent

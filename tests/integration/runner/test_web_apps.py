@@ -55,6 +55,7 @@ def test_a_lifespan_gives_its_state_to_requests_and_ends_at_close(load):
     assert sys.modules["served"].ended == [True]
 
 
+@pytest.mark.slow
 def test_a_failed_startup_fails_the_load_with_its_cause(load):
     with pytest.raises(ModelFailed, match=r"FileNotFoundError.*weights\.pkl.*served\.py line 5"):
         load("""

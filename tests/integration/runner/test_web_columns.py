@@ -53,6 +53,7 @@ class Job:
 @pytest.mark.parametrize(
     "header", [("zip_code", "tenure", "spend", "sizes"), ("Zip Code", "Tenure (months)", "SPEND", "Sizes")]
 )
+@pytest.mark.sampled
 async def test_columns_fill_their_fields_in_every_format(load, tmp_path, header, is_kept):
     model, rows = load(FASTAPI, ECHO, route="/predict"), [["1.10", 5, 10, 1], ["12", 7, 20.5, 2]]
     for kind, content in files_of(pd.DataFrame(rows, columns=header)).items():

@@ -43,6 +43,7 @@ async def test_entries_that_are_slow_to_apply_make_a_snapshot_due_sooner() -> No
 
 
 @pytest.mark.parametrize(("entries", "restored"), [(3, 0), (12, 1)])
+@pytest.mark.sampled
 async def test_a_stop_takes_a_snapshot_unless_there_is_hardly_anything_to_apply(entries: int, restored: int) -> None:
     async with Snapshotting(voters=1, config=SELDOM) as cluster:
         last = await cluster.fill(entries)
@@ -52,6 +53,7 @@ async def test_a_stop_takes_a_snapshot_unless_there_is_hardly_anything_to_apply(
         assert (cluster.holders[NAME].restored, cluster.drivers[NAME].snapshot_index) == (restored, restored * last)
 
 
+@pytest.mark.slow
 async def test_a_stop_does_not_wait_for_a_snapshot_beyond_its_deadline_and_loses_nothing() -> None:
     async with Snapshotting(voters=1, config=SELDOM) as cluster:
         await cluster.fill(12)

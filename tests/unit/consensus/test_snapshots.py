@@ -199,6 +199,7 @@ async def test_the_log_is_not_cut_before_what_it_brought_is_secured() -> None:
         await until(lambda: driver._replica.core.terms.base > 0)
 
 
+@pytest.mark.slow
 async def test_a_snapshot_is_offered_all_entries_since_the_last_one_while_the_log_has_them() -> None:
     async with Snapshotting(voters=1) as cluster:
         await cluster.fill(130, BIG)

@@ -130,6 +130,7 @@ def test_the_default_cluster_is_that_of_the_moment(fake: FakeCluster, monkeypatc
     assert fs.connection() == one == IdunnoFileSystem("/one").connection()
 
 
+@pytest.mark.slow
 def test_threads_share_one_connection(fake: FakeCluster) -> None:
     wrong: list[int] = []
 

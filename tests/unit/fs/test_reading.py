@@ -38,6 +38,7 @@ def test_ranges_are_those_of_a_slice(fake: FakeCluster, fs: IdunnoFileSystem, si
             assert fs.cat_file("a", start=start, end=end) == content[start:end], (start, end)
 
 
+@pytest.mark.slow
 def test_a_range_fetches_only_the_blocks_it_lies_in(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
     fake.world.put("a", LARGE)
     assert fs.cat_file("a", start=2 * BLOCK - 3, end=2 * BLOCK + 4) == LARGE[2 * BLOCK - 3 : 2 * BLOCK + 4]
@@ -138,6 +139,7 @@ def test_what_is_not_there(fake: FakeCluster, fs: IdunnoFileSystem) -> None:
     assert "dir/a" in fake.world.files
 
 
+@pytest.mark.slow
 def test_a_cluster_without_a_leader_is_not_an_empty_one(fake: FakeCluster) -> None:
     fs = IdunnoFileSystem("/fake", timeout_s=0.3)
     fake.world.put("a", b"")

@@ -153,6 +153,7 @@ def test_appending_makes_a_new_version_of_both(
 
 
 @pytest.mark.parametrize("old", [None, b"old", LARGE])
+@pytest.mark.sampled
 def test_appending_to_what_has_changed_meanwhile_is_refused(
     fake: FakeCluster, fs: IdunnoFileSystem, old: bytes | None
 ) -> None:

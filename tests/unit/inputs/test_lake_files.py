@@ -137,6 +137,7 @@ def test_late_backslashes_in_the_usual_quoting_are_text(path):
 
 @pytest.mark.parametrize("model", [XY, XY_FRAME, FRAME, DICTS, TEXT])
 @pytest.mark.parametrize(("separator", "encoding"), [(",", "utf-8-sig"), ("\t", "utf-16")])
+@pytest.mark.sampled
 def test_given_names_act_as_a_header(path, model, separator, encoding):
     header, body = "id,y,x,text\r\n", "007,1,2,a b c d\r\n008,3,4,e f g h\r\n"
     expected = rows(path, header + body, model, Options(keep=("id",)))

@@ -67,6 +67,7 @@ MAGICS = [
     st.one_of(st.binary(max_size=200), st.text("01.,;\t\n\"'{}[]: -ax#", max_size=80).map(str.encode)),
 )
 @settings(max_examples=examples(150), deadline=None)
+@pytest.mark.slow
 def test_any_bytes_are_read_or_refused(model: Signature, kind: str, magic: bytes, content: bytes) -> None:
     found = outcome(PATH, magic + content, model, kind)
     assert found

@@ -144,6 +144,7 @@ def test_other_text_among_numbers_makes_a_text_column_and_a_note(saved):
         "# id,plan,spend\nC1,basic,12.5\n",
     ],
 )
+@pytest.mark.sampled
 def test_one_layout_serves_every_kind_of_model(saved, content):
     row = {"id": "C1", "plan": "basic", "spend": 12.5}
     assert values(saved(content)) == frame_of(read_all(saved(content), FRAME)).to_dict("records") == [row]

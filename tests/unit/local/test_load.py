@@ -76,6 +76,7 @@ def test_a_system_without_files_in_memory_uses_temporary_ones(path, monkeypatch)
     np.testing.assert_allclose(model.predict(FRAME).probability_yes, EXPECTED[:, 1])
 
 
+@pytest.mark.slow
 def test_a_bad_row_is_named_or_gets_its_reason(path, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     monkeypatch.setattr("idunno.client.engines.scoring.BLOCK_ROWS", 20)

@@ -104,6 +104,7 @@ def test_udp_blocked_between_two_fails_nobody_and_the_view_of_both_names_it(pair
     assert net.view(a, of=b).problem == ""
 
 
+@pytest.mark.slow
 def test_who_is_reached_over_tcp_only_lives_hears_the_news_and_is_named() -> None:
     net = SimNet(7, seed=3)
     net.deaf.add(3)
@@ -188,6 +189,7 @@ def test_two_hundred_members_hear_of_a_death_and_a_join_within_seconds() -> None
 
 
 @pytest.mark.parametrize("tcp", [True, False])
+@pytest.mark.sampled
 def test_a_difference_that_lasts_is_exchanged_as_a_whole_list(tcp: bool) -> None:
     net = SimNet(10, seed=4, tcp=tcp)
     net.run(5_000)
@@ -223,6 +225,7 @@ def test_a_partition_heals_by_itself_and_fails_nobody_on_the_own_side(size: int,
     assert whole()
 
 
+@pytest.mark.slow
 def test_a_clock_that_is_off_by_more_than_a_second_is_a_warning_only() -> None:
     net = SimNet(5, seed=6)
     net.skew_ms = {2: 3_000, 3: -700}

@@ -317,6 +317,7 @@ def test_members_are_drawn_evenly_and_never_those_left_out() -> None:
 
 
 @pytest.mark.parametrize("dead", [(3, 4, 5, 6, 7), (8, 9, 10, 1, 2)])
+@pytest.mark.sampled
 def test_five_adjacent_deaths_of_ten_are_seen_across(dead: tuple[int, ...]) -> None:
     for seed in range(3):
         net = SimNet(10, seed=seed)

@@ -67,6 +67,7 @@ MODELS = {
         ("exported", True, [0]),
     ],
 )
+@pytest.mark.sampled
 def test_synthetic_rows_prove_it_when_a_model_is_loaded(
     tmp_path: Path, name: str, batched: bool, axes: list[int | None]
 ) -> None:

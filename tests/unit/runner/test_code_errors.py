@@ -25,6 +25,7 @@ from tests.support.python_models import HEAD, serve, write  # noqa: F401
         ("list[Image]", "return [picture.widht for picture in batch]", "", "no attribute 'widht'"),
     ],
 )
+@pytest.mark.sampled
 def test_what_no_row_could_cause_fails_the_set_up(serve, annotation, code, toml, said):
     with pytest.raises(ValueError, match=f"its code has a bug: .*{said}"):
         serve(f"def predict(batch: {annotation}): {code}", toml)
@@ -46,6 +47,7 @@ def test_what_no_row_could_cause_fails_the_set_up(serve, annotation, code, toml,
         ("list[dict]", "import types; return [types.SimpleNamespace(**row).age for row in batch]", {"age": 1}),
     ],
 )
+@pytest.mark.sampled
 def test_a_model_may_dislike_synthetic_rows(serve, annotation, code, query):
     assert serve(f"def predict(batch: {annotation}):\n    {code}")(query) == [1]
 

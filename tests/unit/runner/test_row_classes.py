@@ -26,6 +26,7 @@ def code(body, annotation="list[Customer]", library="pydantic"):
 
 @pytest.mark.parametrize("library", ["pydantic", "pydantic.v1"])
 @pytest.mark.parametrize("annotation", ["list[Customer]", "'List[Customer]'", "list['Customer']", "Sequence[Customer]"])
+@pytest.mark.sampled
 def test_each_row_is_validated_and_instances_are_dumped(serve, library, annotation):
     model = serve(code("[Risk(risk=months_of(one) / 10) for one in batch]", annotation, library))
     good, negative, text, last = model([{"months": "5"}, {"months": -1}, "x", {"months": 1}])

@@ -24,6 +24,7 @@ CODE = {"type": "string", "pattern": r"^\d+$"}
         *(r"^a|b$", r"^a$|^1b$", r"(^a$)|(^b)", r"^(?:a|)(?P<x>b|1)+?$", r"\d", r"^\u00e9", r"b\Z", "^$", "^a{0}b$"),
     ],
 )
+@pytest.mark.sampled
 def test_a_rewritten_pattern_matches_the_json_of_the_same_strings(pattern):
     given, rewritten = re.compile(pattern.replace("$", r"\Z"), re.ASCII), re.compile(rewrite(pattern))
     found = [text for text in TEXTS if rewritten.fullmatch(json.dumps(text, ensure_ascii=False)[1:-1])]

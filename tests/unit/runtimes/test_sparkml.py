@@ -69,6 +69,7 @@ def test_a_forest_keeps_64_bit_thresholds_and_sends_nan_right(serve, saved):
 
 @pytest.mark.parametrize("has_kernel", [True, False])
 @pytest.mark.parametrize(("left", "of_others"), [([1], 1), ([0, 1, 3], 0)])
+@pytest.mark.sampled
 def test_what_is_no_category_goes_the_way_of_the_larger_set(serve, saved, monkeypatch, left, of_others, has_kernel):
     if not has_kernel:
         monkeypatch.setattr(trees, "Kernel", Mock(side_effect=library.Missing("it was not built")))
@@ -311,6 +312,7 @@ def test_each_missing_or_truncated_file_is_reported(serve, saved):
         part.write_bytes(content)
 
 
+@pytest.mark.slow
 def test_sizes_are_checked_before_files_are_read(serve, saved, monkeypatch):
     path = saved(assembler(["a"]), _forest())
     monkeypatch.setattr(tables, "VALUES_MAX", 20)

@@ -246,6 +246,7 @@ def test_a_conversation_leaves_a_server_only_while_it_is_overloaded_or_paused():
     assert [balance.begin(range(3), now_s, b"same") for now_s in (0, PAUSE_S)] == [chosen[2], chosen[0]]
 
 
+@pytest.mark.slow
 def test_silence_ends_a_request_and_is_not_retried(servers, load):
     model = load(servers, signature=load(servers).signature, timeout=0.2)
     servers[0].respond = lambda it: it.hang()

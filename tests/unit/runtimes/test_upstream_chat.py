@@ -203,6 +203,7 @@ def test_the_image_of_a_result_gives_way_if_the_user_may_not_follow_a_tool(chat)
 
 
 @pytest.mark.parametrize("words", ["max_", "only text ", "While executing a at line "])
+@pytest.mark.sampled
 def test_a_long_refusal_is_read_quickly(chat, words):
     began_s = time.process_time()
     assert chat(refuses=lambda body: words * (60_000 // len(words))).failure.status == 400

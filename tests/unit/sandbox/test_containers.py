@@ -48,6 +48,7 @@ def test_podmans_home_is_removed_when_its_caller_is_killed(tmp_path):
 
 
 @pytest.mark.real_time
+@pytest.mark.slow
 async def test_the_relay_outlasts_a_lack_of_descriptors(capsys):
     attempts = asyncio.Queue()
 

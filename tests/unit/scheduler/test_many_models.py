@@ -62,6 +62,7 @@ async def test_a_poll_is_answered_whatever_is_assigned_and_the_files_that_do_not
         assert (await world.poll(2, seen=answer.assignments_mark)).assignments is None
 
 
+@pytest.mark.slow
 async def test_a_task_is_leased_beside_as_many_models_as_fit() -> None:
     async with World() as world:
         world.lead(1)

@@ -297,6 +297,7 @@ async def test_a_process_that_still_loads_ends_with_the_worker(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("cache_bytes", [20 << 20, 1 << 30])
+@pytest.mark.sampled
 async def test_planning_fetches_only_the_ends_the_surveyed_bytes_and_the_timed_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cache_bytes: int
 ) -> None:

@@ -64,6 +64,7 @@ def test_what_was_written_during_a_job_that_is_cancelled_does_not_appear(
     assert [(path, path.read_text()) for path in output.parent.iterdir()] == [(output, "yesterday's")]
 
 
+@pytest.mark.slow
 def test_a_job_that_stands_still_says_why(idunno: Terminal, images: Path) -> None:
     finishing(idunno, "success", 3, 3)
     stands = job_info("", "running", 3, 1, tasks=TaskCounts(ready=2), reason="model digits has failed: n1: no memory")

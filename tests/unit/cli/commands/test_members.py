@@ -88,6 +88,7 @@ def test_a_dead_node_that_may_have_the_last_of_a_file_is_not_removed_unasked(idu
     assert idunno.ok("remove", "n2", "--json").json["name"] == "n2"
 
 
+@pytest.mark.slow
 def test_who_removes_a_dead_scheduler_waits_until_the_next_one_knows_what_is_lost(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -38,6 +38,7 @@ def test_deploy_says_which_options_a_new_version_lacks(
     assert "has --weight 2.5:" in told
 
 
+@pytest.mark.slow
 def test_a_deployment_that_stands_still_says_what_for(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "m.onnx").write_bytes(b"model")
     waits = model("digits", "undeployed", reason="waiting for n2 to set it up")

@@ -94,6 +94,7 @@ def test_every_error_ends_in_one_line_and_its_exit_status(idunno: Terminal, code
     assert outcome.status == (3 if code in unknown else 1)
 
 
+@pytest.mark.slow
 def test_an_unknown_outcome_of_a_change_is_3_and_of_a_request_is_1(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "a").write_bytes(b"x")
     idunno.fake.world.trouble = lambda node, method: errors.ConnectionLost("the connection broke")
@@ -190,6 +191,7 @@ def test_no_node_answers(idunno: Terminal) -> None:
         [],
     ],
 )
+@pytest.mark.sampled
 def test_wrong_usage_is_2_and_names_the_help(idunno: Terminal, arguments: list[str]) -> None:
     outcome = idunno(*arguments, stdin="") if not arguments else idunno(*arguments)
     assert outcome.status == 2

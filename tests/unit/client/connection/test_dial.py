@@ -247,6 +247,7 @@ def test_nobody_is_let_in_who_could_not_keep_a_key(tmp_path: Path, monkeypatch: 
     play(tmp_path, body)
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_even_greet_has_changed_nothing(tmp_path: Path) -> None:
     async def body(endpoint: Endpoint, address: str, home: Path) -> None:
         endpoint.silent = True

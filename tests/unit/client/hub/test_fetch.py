@@ -108,6 +108,7 @@ def test_code_settings_and_odd_names_are_never_asked_for(hub):
         ({"model.joblib": b"x"}, "hf download org/other"),
     ],
 )
+@pytest.mark.sampled
 def test_an_unsupported_model_is_refused_before_its_weights_are_asked_for(hub, files, way_out):
     hub.commit("org/other", files | {"model.safetensors": b"weights"})
     with pytest.raises(InvalidArgument, match=way_out):

@@ -87,6 +87,7 @@ def test_a_model_that_cannot_be_set_up_names_each_reason(onnx: Path) -> None:
         play(fake, lambda cluster: cluster.deploy("digits", onnx))
 
 
+@pytest.mark.slow
 def test_a_deployment_that_takes_too_long_says_who_is_missing_and_that_it_goes_on(onnx: Path) -> None:
     with pytest.raises(DeadlineExceeded, match=r"0 of 1 workers ready, not n1\); .*see `idunno explain dig"):
         play(FakeCluster(), lambda cluster: cluster.deploy("digits", onnx), timeout_s=0.4)
@@ -218,6 +219,7 @@ def test_results_come_in_input_order_with_an_error_line_for_each_query_of_a_fail
     assert rows[9] == {"query": 9, "error": "job failed: task 1 failed 3 times"}
 
 
+@pytest.mark.slow
 def test_results_of_a_running_job_are_given_out_as_they_come_and_never_out_of_order() -> None:
     fake = ready()
     first, second, third = (part(fake, i, i * 2, i * 2 + 2) for i in range(3))
@@ -346,6 +348,7 @@ def test_a_change_names_its_job_whole_so_that_a_retry_is_about_the_same_one() ->
     assert len(fake.world.asked("job.get")) == 2
 
 
+@pytest.mark.slow
 def test_waiting_too_long_says_how_far_the_job_is_and_that_it_goes_on() -> None:
     fake = ready()
     fake.world.jobs["j"] = job_info("j", "running", 10, 4, tasks=TaskCounts(ready=1))
@@ -353,6 +356,7 @@ def test_waiting_too_long_says_how_far_the_job_is_and_that_it_goes_on() -> None:
         play(fake, lambda cluster: cluster.wait("j"), timeout_s=0.4)
 
 
+@pytest.mark.slow
 def test_waiting_goes_on_through_an_election() -> None:
     fake = ready()
     fake.world.jobs["j"] = job_info("j", "success", 1, 1)

@@ -44,6 +44,7 @@ def no_waiting_for_more_rows(monkeypatch):
 
 @pytest.mark.parametrize("format", ["csv", "parquet"])
 @pytest.mark.parametrize("story", STORIES)
+@pytest.mark.sampled
 def test_the_file_is_the_same_as_one_written_after_the_job(story, format):
     blocks, file = [replace(block, first=2 * at) for at, block in enumerate(STORIES[story])], io.BytesIO()
     with ResultTable() as table, closing(Draft(table, file, format, escape_formulas=True)) as draft:

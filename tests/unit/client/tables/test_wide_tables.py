@@ -69,6 +69,7 @@ def random_block(rng, first, has_names):
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.sampled
 def test_joining_changes_no_cell(seed, monkeypatch):
     rng, blocks = random.Random(seed), []
     for _ in range(40):

@@ -49,6 +49,7 @@ def watched(tmp_path):
     return Watched(tmp_path)
 
 
+@pytest.mark.slow
 async def test_models_are_deployed_once_and_others_are_passed_by_with_the_reason(watched):
     files = {"a.py": f"open('w.pkl')\n{CODE}", "w.pkl": "x", "a.toml": "", "b/model.py": CODE, ".c.py": CODE}
     write(watched.folder, files | {"notes.ckpt": "x", "my model.py": CODE, "d.py": CODE, "d/model.py": CODE})

@@ -167,6 +167,7 @@ async def fill_segments(log: Log, count: int) -> None:
         await add(log, log.terms.last + 1, (1, MORE))
 
 
+@pytest.mark.slow
 async def test_on_a_full_disk_terms_and_votes_are_still_written_though_others_take_each_byte() -> None:
     disk = MemoryDisk()
     await Log.create(disk, b"first")

@@ -196,6 +196,7 @@ async def test_a_replacement_that_was_torn_leaves_the_old_suffix() -> None:
     assert await content(await opened(disk)) == [(1, b"first"), (1, b"a"), (1, b"b")]
 
 
+@pytest.mark.slow
 def test_a_torn_write_of_several_records_is_cut_and_the_log_goes_on() -> None:
     """Sectors of one write survive by chance: a whole record may stand behind a torn one. No seed
     may lose what was synced."""

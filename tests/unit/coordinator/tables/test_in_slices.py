@@ -24,6 +24,7 @@ from tests.unit.coordinator.replay import history
         lambda number, rng: "same",
     ],
 )
+@pytest.mark.sampled
 def test_names_come_out_sorted(
     monkeypatch: pytest.MonkeyPatch, count: int, name: Callable[[int, random.Random], str]
 ) -> None:

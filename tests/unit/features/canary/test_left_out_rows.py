@@ -78,6 +78,7 @@ def numbers(factor=1.0, nulls=0.0):
         ({"nulls": 0.2}, {"factor": 0.8, "nulls": 0.2}, "1%", "passed"),
     ],
 )
+@pytest.mark.sampled
 def test_a_regression_does_not_pass_on_its_easy_rows(stable, canary, errors, expected):
     accuracy = accuracy_of("regression", numbers(**stable), numbers(**canary), 0.0)
     assert accuracy.online[0].unanswered == ROWS * canary.get("nulls", 0)

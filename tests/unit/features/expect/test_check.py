@@ -194,6 +194,7 @@ async def test_python_models(serve, tmp_path, annotation, body, inputs, outputs)
         ("[{'b': 1, 'c': 2} for row in batch]", {"a": 1, "b": 5, "expected_c": 2}),
     ],
 )
+@pytest.mark.sampled
 async def test_a_model_cannot_pass_without_giving_the_outputs(serve, body, row):
     with pytest.raises((InvalidArgument, ModelFailed)):
         await check(serve(f"def predict(batch: list[dict]): return {body}"), [row])

@@ -181,6 +181,7 @@ async def test_the_wrong_twin_is_refused(serve, save, case):
         (LABELLED.assign(final_high=RISK), f"{{{LABEL}, 'high': risk / 2}}"),
     ],
 )
+@pytest.mark.sampled
 async def test_an_unclear_column_must_be_named_even_if_an_output_fits(serve, table, result):
     with pytest.raises(InvalidArgument, match=rf"{table.columns[-1]} .*high"):
         await check(serve(of_row(result)), table)

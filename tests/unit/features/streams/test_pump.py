@@ -207,6 +207,7 @@ def test_an_unreachable_source_is_reported_although_polls_are_only_empty():
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.sampled
 def test_under_faults_nothing_is_lost_or_reordered_and_only_a_death_repeats_messages(seed):
     rng, deaths = random.Random(seed), []
     values = [rng.choice([b"bad%d", b"a%d", b"a%d", b"a%d"]) % at for at in range(400)]

@@ -53,6 +53,7 @@ async def test_a_client_that_closes_takes_its_request_back(loop: str) -> None:
 
 
 @LOOPS
+@pytest.mark.sampled
 async def test_the_end_waits_for_answers_and_not_for_idle_clients(loop: str) -> None:
     server, port = await start()
     idle_reader, idle_writer = await asyncio.open_connection("127.0.0.1", port)
@@ -81,6 +82,7 @@ async def test_a_client_that_never_reads_is_not_served_for_ever(loop: str) -> No
 
 
 @LOOPS
+@pytest.mark.sampled
 async def test_a_refused_upload_hears_why(loop: str) -> None:
     """Though it has sent more than fits into the sockets' buffers."""
     server, port = await start()

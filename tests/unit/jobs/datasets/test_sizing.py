@@ -12,6 +12,7 @@ from idunno.jobs.store import Entry
 
 
 @given(st.lists(st.integers(1, 5_000), max_size=20), st.floats(1e-7, 0.1), st.integers(1, 200))
+@pytest.mark.slow
 def test_spans_have_each_row_once(blocks, row_s, slots):
     sizer = Sizer(RowCost(row_s, 50, 50, 20), sum(blocks), RunCapacity(slots))
     spans = sizer.spans(Layout(blocks, [50 * rows for rows in blocks]), 0)

@@ -95,6 +95,7 @@ def test_only_the_needed_columns_and_row_groups_of_parquet_are_fetched(tmp_path)
     assert sum(file.fetched) < 0.15 * len(content)
 
 
+@pytest.mark.slow
 def test_long_footer_is_fetched_and_a_truncated_file_refused(tmp_path):
     table, content = parquet(500, 10)
     assert [row[1] for row in asyncio.run(OneFile(tmp_path, "", content).rows(333))] == table["id"].to_pylist()

@@ -168,6 +168,7 @@ def test_a_pipe_is_refused_without_waiting(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["docker", "gzipped", "zstd", "containerd"])
+@pytest.mark.sampled
 def test_no_damage_gives_other_layers_or_another_error(tmp_path: Path, name: str) -> None:
     rng, whole = random.Random(0), LAYOUTS[name]
     for at in rng.sample([at for at, byte in enumerate(whole) if byte], 40):

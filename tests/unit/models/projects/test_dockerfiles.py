@@ -66,6 +66,7 @@ def command_of(written: WrittenDockerfile) -> str:
         ({"s.py": BENTO, "bentofile.yaml": "service: s.py:A"}, "bentoml serve s:A"),
     ],
 )
+@pytest.mark.sampled
 def test_the_command_is_the_projects_or_its_frameworks(files: Files, command: str) -> None:
     assert command_of(write(files)).startswith(command)
 
@@ -117,6 +118,7 @@ def test_the_python_is_the_declared_one(files: Files, python: str) -> None:
         ({"requirements.txt": "a @ https://example.com/a.zip?token=b"}, "/direct_url.json"),
     ],
 )
+@pytest.mark.sampled
 def test_each_kind_of_list_is_installed_before_the_code(files: Files, expected: str) -> None:
     assert expected in write({"app.py": FLASK, **files}).text.partition("COPY . .")[0]
 

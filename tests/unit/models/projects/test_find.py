@@ -103,6 +103,7 @@ def test_one_app_wins(files: Files, expected: str) -> None:
         ),
     ],
 )
+@pytest.mark.sampled
 def test_an_app_starts_where_its_imports_and_paths_work(code: str, files: Files, expected: tuple[Any, ...]) -> None:
     found = launch(find({"api/main.py": APP + code, **files}))
     assert (found.app.removesuffix(":app"), found.directory, found.path) == expected

@@ -66,6 +66,7 @@ def compose(service):
         ("uwsgi --http :80 --wsgi-file app.py --callable app --processes 2", {}, 2, 1),
     ],
 )
+@pytest.mark.sampled
 def test_a_server_imports_the_app_with_its_workers_and_threads(command, files, workers, threads):
     found = launch({"Procfile": f"web: {command}", **files})
     assert (found.workers, found.start.threads, found.start.script, found.start.differences) == (
@@ -94,6 +95,7 @@ def test_a_server_imports_the_app_with_its_workers_and_threads(command, files, w
         ({"app.py": FLASK + "def make(a): ...\n" + MAIN + "make('a').run(port=1)"}, "app:make('b')", ""),
     ],
 )
+@pytest.mark.sampled
 def test_a_script_runs_if_it_is_the_apps_start(files, web, script):
     assert launch(files, web=web).start.script == script
 

@@ -80,6 +80,7 @@ def test_a_node_that_has_run_is_never_removed(up: Callable[[], dict[str, Any]], 
     assert up()["cluster"] == made
 
 
+@pytest.mark.slow
 def test_a_purge_deletes_what_up_made_and_nothing_else(up: Callable[[], dict[str, Any]], tmp_path: Path) -> None:
     cluster = tmp_path / "cluster"
     up()
@@ -219,6 +220,7 @@ def looked(me: str, ids: dict[str, NodeId], *, recovering: bool = False) -> read
     return readiness.NodeView(members, status)
 
 
+@pytest.mark.slow
 def test_a_node_that_left_is_neither_waited_for_nor_left_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -42,6 +42,7 @@ class _Opener:
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.sampled
 def test_renewed_again_and_again_nobody_is_deaf(seed: int) -> None:
     async def story() -> None:
         rng, members = random.Random(seed), [Member() for _ in range(3)]

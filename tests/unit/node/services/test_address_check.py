@@ -58,6 +58,7 @@ def test_an_address_that_is_reached_both_ways_is_accepted_and_the_port_is_free_a
 
 
 @pytest.mark.usefixtures("impatient")
+@pytest.mark.slow
 def test_an_address_where_nobody_listens_is_refused() -> None:
     with pytest.raises(Unavailable, match=r"neither over TCP .* nor over UDP .*--advertise"):
         asyncio.run(check(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"))

@@ -47,6 +47,7 @@ def test_a_disk_that_took_long_in_a_thread_is_waited_for_again_as_soon_as_it_is_
     assert latency.is_fast()
 
 
+@pytest.mark.slow
 def test_the_loop_stands_still_for_a_small_part_of_the_time_however_often_a_disk_takes_long() -> None:
     clock = Clock()
     latency = SyncLatency(clock)

@@ -30,6 +30,7 @@ def ask(model, *contexts, **params):
     return model([{"question": "in paris?", "context": context} for context in contexts], params=params)
 
 
+@pytest.mark.slow
 def test_an_answer_is_found_in_any_window_and_located_by_characters(model):
     contexts = ["🙂 " * at + "Pâris" + " é" * (70 - at) for at in range(71)]
     found = [(row["answer"], row["start"], row["end"]) for row in ask(model, *contexts)]

@@ -10,6 +10,7 @@ from tests.support.python_models import serve  # noqa: F401
 
 
 @pytest.mark.parametrize("marker", [None, "?"])
+@pytest.mark.sampled
 def test_an_imputer_gets_its_own_marker_for_a_missing_value(tmp_path, serve, marker):
     import joblib
     import pandas as pd

@@ -234,6 +234,7 @@ def test_a_calibrated_booster_with_categories(deploy):
     hold(deploy(model), methods(model), table)
 
 
+@pytest.mark.slow
 def test_without_the_kernel_the_library_serves_and_other_workers_still_compile(deploy, monkeypatch):
     def missing():
         raise library.Missing("it was not built")
@@ -409,6 +410,7 @@ def test_a_wrong_compiler_fails_the_check(deploy, monkeypatch):
     assert "failed the check: the output differs in" in served.signature.execution
 
 
+@pytest.mark.slow
 def test_rows_that_the_library_rejects_get_its_error(deploy):
     table, values = training("two")
     model = pipeline([make("StandardScaler")], [make("OneHotEncoder")], make("LogisticRegression")).fit(table, values)

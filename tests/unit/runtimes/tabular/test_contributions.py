@@ -156,6 +156,7 @@ def test_a_large_vocabulary_shows_only_the_words_of_the_row(tmp_path):
     assert_close(values.sum(axis=2), model.decision_function(["w1 w3"]))
 
 
+@pytest.mark.slow
 def test_other_models_refuse(tmp_path):
     from lightgbm import LGBMRegressor
     from sklearn import svm, tree

@@ -87,6 +87,7 @@ def test_some_missing_values_are_not_taken_for_a_sparse_matrix(tmp_path, table):
     assert not load(tmp_path, fitted(rows), "accelerate = false").signature.warnings
 
 
+@pytest.mark.slow
 def test_a_setting_or_an_encoder_in_the_model_ends_the_warning(tmp_path):
     from sklearn.pipeline import make_pipeline
     from sklearn.preprocessing import KBinsDiscretizer, OneHotEncoder

@@ -94,6 +94,7 @@ def test_a_pipeline_has_its_offset_in_labels_probabilities_and_contributions(tmp
 
 
 @pytest.mark.parametrize("columns", [["age", "power"], ["exposure", "age", "power"]])
+@pytest.mark.sampled
 def test_a_booster_without_names_needs_columns(tmp_path, columns):
     model, raw = fitted("xgboost", NUMBERS.to_numpy())
     with pytest.raises(InvalidArgument, match="columns = "):
@@ -108,6 +109,7 @@ def test_a_booster_without_names_needs_columns(tmp_path, columns):
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.sampled
 def test_the_offset_may_be_a_feature_too(tmp_path, library):
     table = NUMBERS.assign(**{"log exposure": OFFSETS})
     model, raw = fitted(library, table)

@@ -75,6 +75,7 @@ def test_damaged_trees():
     try_all([make] * ROUNDS)
 
 
+@pytest.mark.slow
 def test_a_damaged_layout_cannot_be_made_or_is_safe_to_run():
     random, outcomes = np.random.default_rng(1), Counter()
     layouts = [lay_out(small(random, make)) for make in (grown, grown, symmetric)]

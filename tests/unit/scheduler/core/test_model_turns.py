@@ -161,6 +161,7 @@ def test_a_gap_between_two_jobs_of_a_client_is_too_short_to_load_another_model()
     assert sum(worker.loaded for worker in workers) < 30
 
 
+@pytest.mark.slow
 def test_five_models_take_turns_where_there_is_room_for_one() -> None:
     world = Sharing({name: Model(name) for name in "abcde"})
     world.add_worker("n", 110 * MB)

@@ -181,6 +181,7 @@ async def test_equal_blocks_are_sent_and_kept_once() -> None:
         assert await world.get("zeros") == bytes(40 * MB)
 
 
+@pytest.mark.slow
 async def test_a_worker_uploads_blocks_and_reads_them_without_a_name() -> None:
     async with World(4) as world:
         client, content = world.worker(2), content_of(9 * MB)

@@ -112,6 +112,7 @@ async def test_a_put_of_which_the_leader_hears_is_open_for_a_day_at_most() -> No
             assert (world.machine.namespace.open_put(put) is not None) == is_open
 
 
+@pytest.mark.slow
 async def test_a_put_that_nobody_goes_on_with_ends_also_when_the_time_was_set_back() -> None:
     async with World(4) as world:
         world.apply(RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
@@ -163,6 +164,7 @@ async def test_holders_that_died_meanwhile_are_replaced_before_the_commit() -> N
         assert await world.get("f") == FIRST + LAST
 
 
+@pytest.mark.slow
 def test_a_node_that_started_anew_lets_nothing_go_while_a_put_of_before_is_open() -> None:
     async def story() -> None:
         async with World(5) as world:

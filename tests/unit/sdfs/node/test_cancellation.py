@@ -79,6 +79,7 @@ class TellingDisk(RealDisk):
         return await super().open(path, create=create, direct=direct)
 
 
+@pytest.mark.slow
 def test_a_file_that_a_thread_makes_for_a_writer_who_was_cancelled_goes_again(tmp_path: Path) -> None:
     async def story() -> None:
         disk = TellingDisk(str(tmp_path), offload)

@@ -59,6 +59,7 @@ def many(store: BlockStore, count: int) -> list[BlockId]:
     return blocks
 
 
+@pytest.mark.slow
 async def test_each_leader_gets_everything_in_pages_and_then_only_changes() -> None:
     desk, store = Desk(), await opened(ToldDisk(capacity_bytes=10**9))
     blocks = many(store, 2 * INVENTORY_BLOCKS_MAX + 5)

@@ -79,6 +79,7 @@ async def told(world: World) -> list[int]:
 
 
 @pytest.mark.parametrize("length", [1, 4_096, 20_000], ids=["a bit", "a page", "more than a start looks past"])
+@pytest.mark.sampled
 async def test_a_scrub_finds_rot_and_the_contents_are_whole_again_without_a_reader(length: int) -> None:
     async with World(3) as world:
         await put_all(world)

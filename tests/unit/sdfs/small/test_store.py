@@ -119,6 +119,7 @@ async def test_a_rotten_record_is_not_handed_out_and_can_be_kept_anew() -> None:
 
 
 @pytest.mark.virtual_time
+@pytest.mark.slow
 async def test_a_full_disk_fills_the_queue_to_its_bound_and_no_further() -> None:
     disk = ToldDisk()
     store = await opened(disk)
@@ -176,6 +177,7 @@ async def test_a_log_that_is_replayed_faster_than_the_disk_writes_loses_nothing(
 
 @pytest.mark.parametrize("fails", [True, False])
 @pytest.mark.virtual_time
+@pytest.mark.sampled
 async def test_a_disk_that_fails_or_stands_still_is_waited_for_once_until_it_writes_again(fails: bool) -> None:
     disk, all_of = ToldDisk(), contents(3 * QUEUE_BYTES_MAX // 4 // 4096, 4096)
     store, stands, loop = await opened(disk), asyncio.Event(), asyncio.get_running_loop()

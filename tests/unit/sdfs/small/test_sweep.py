@@ -126,6 +126,7 @@ async def test_marks_that_were_begun_anew_or_swept_by_let_nothing_go() -> None:
 
 @pytest.mark.parametrize("seed", seeds(60))
 @pytest.mark.virtual_time
+@pytest.mark.sampled
 async def test_a_crash_or_a_failing_disk_at_any_moment_loses_nothing_that_is_referred_to(seed: int) -> None:
     """The log is what was kept since the last snapshot that counts; the rest must be on the
     disk."""

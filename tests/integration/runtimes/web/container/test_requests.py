@@ -60,6 +60,7 @@ def test_a_broken_response_fails_and_its_request_runs_once(load):
     assert counts(app)["posts"] == len(broken)
 
 
+@pytest.mark.slow
 def test_a_server_that_closes_unannounced_fails_and_repeats_nothing(load):
     app = load().web
 
@@ -113,6 +114,7 @@ def test_busy_connections_starve_no_other_at_a_server_with_few_threads(load, thr
     assert counts(app)["posts"] == sum(answered) < 2000
 
 
+@pytest.mark.slow
 def test_a_large_body_arrives_or_gets_its_early_response(load):
     app = load().web
     assert app.wait(post(app, padding="x" * 8_000_000), 30).status == 200
@@ -120,6 +122,7 @@ def test_a_large_body_arrives_or_gets_its_early_response(load):
 
 
 @pytest.mark.parametrize("path", [b"/endless", b"/waits"])
+@pytest.mark.sampled
 def test_a_stalled_client_holds_the_server_back_and_its_leaving_is_passed_on(load, path):
     app, has_left, unread = load().web, asyncio.Event(), [{"type": "http.request"}]
 

@@ -21,6 +21,7 @@ while True: server.accept()[0].send(b"SSH-2.0")
 """
 
 
+@pytest.mark.slow
 def test_it_gets_only_its_variables_and_a_stop_signal(load, container):
     predictor = load(PYTHONUNBUFFERED="", A="b")
     assert container.variables == {"PORT": str(container.port), "PYTHONUNBUFFERED": "", "A": "b"}
@@ -35,6 +36,7 @@ def test_a_long_wait_for_another_port_names_the_option(load, container, monkeypa
     assert [f"`--port {container.port}`" in one for one in load().warnings] == [True]
 
 
+@pytest.mark.slow
 def test_a_server_that_responds_503_is_awaited(load):
     app = load(route="", LOADING="3").web
     assert app.wait(fetch(app, "GET", "/"), 30).status == 200
