@@ -1,6 +1,7 @@
 """One row to many kinds of table models, against the same model with `accelerate = false`.
 
     python -m bench tables one_row [--only WORD ...] [--seconds 0.6] [--pairs 3] [--rows 1]
+                                   [--cpu | --node PORT]
 
 The models are chosen to be hard on acceleration: tiny, wide, not compiled, loaded or fitted again
 for each request, or given rows that their compiled form declines. Each is a model file, or is
@@ -14,14 +15,16 @@ comparisons, timed rounds and any further compiling. Processes differ by a few p
 within 20 % of 1 is the median of several pairs, which start in alternating order. Responses must
 be equal. In the control both sides have `accelerate = false`, so it shows the noise.
 
---cpu measures CPU time instead, for a busy machine. It takes about two minutes, and needs
-scikit-learn, pandas, XGBoost, LightGBM and CatBoost.
+--cpu measures CPU time instead, for a busy machine. --node deploys both sides on a real node, which
+takes 10 s for each pair, and sends the requests over one HTTP connection. Without it, all models
+take about two minutes. It needs scikit-learn, pandas, XGBoost, LightGBM and CatBoost.
 """
 
 from __future__ import annotations
 
 import argparse
 import gc
+import http.client
 import itertools
 import json
 import multiprocessing
@@ -32,7 +35,8 @@ import statistics
 import tempfile
 import time
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from importlib import import_module
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -49,6 +53,7 @@ from sklearn import compose, decomposition, ensemble, linear_model, naive_bayes,
 from sklearn.feature_extraction import DictVectorizer
 from sklearn.pipeline import make_pipeline
 
+from bench.support.online_load import HttpCluster
 from idunno.ipc.inference import BodyRequest
 from idunno.models.kinds import find_model
 from idunno.runner.load import load_model
@@ -61,6 +66,7 @@ ANSWER_S = 120
 CLOSE = 1.2
 BODIES = 16
 CONTROL = "control"
+DEPLOYS = itertools.count(1)
 MODEL_PY = """
 import pathlib, pickle
 import numpy as np, pandas as pd, xgboost
@@ -138,18 +144,36 @@ def cases() -> Iterator[Case]:
     yield Case("refitted step, file", refitting, small)
 
 
-def write_model(case: Case, folder: Path, accelerate: bool) -> str:
-    """Write the files as a deploy does. Returns the model's kind."""
+def write_model(case: Case, folder: Path, accelerate: bool) -> None:
     (folder / "model.pkl").write_bytes(pickle.dumps(case.model))
     (folder / "model.toml").write_text(f"accelerate = {json.dumps(accelerate)}\n")
     (folder / "requirements.txt").touch()
     if case.call:
         (folder / "model.py").write_text(MODEL_PY.format(case.call))
+
+
+def kind_of(folder: Path) -> str:
+    """The model's kind. It adds the files that a deploy would."""
     found = find_model(folder, "", None)
     for file in found.files:
         if file.path is None:
             (folder / file.name).write_bytes(file.content)
     return found.runtime
+
+
+def turn(
+    answer: Callable[[bytes], bytes], bodies: Iterator[bytes], seconds: float, clock: Callable[[], float]
+) -> tuple[int, float]:
+    """Send requests for so long. Returns their number and their time."""
+    count, began_s = 0, clock()
+    while (took_s := clock() - began_s) < seconds:
+        answer(next(bodies))
+        count += 1
+    return count, took_s
+
+
+def numbers_in(responses: list[bytes]) -> list[float]:
+    return [float(number) for number in re.findall(rb"-?\d+(?:\.\d+)?(?:e[-+]?\d+)?", b" ".join(responses))]
 
 
 def serve(kind: str, folder: Path, bodies: list[bytes], by_cpu: bool, parent: Connection) -> None:
@@ -165,11 +189,7 @@ def serve(kind: str, folder: Path, bodies: list[bytes], by_cpu: bool, parent: Co
 
     endless = itertools.cycle(bodies)
     while seconds := parent.recv():
-        count, began_s = 0, clock()
-        while (took_s := clock() - began_s) < seconds:
-            answer(next(endless))
-            count += 1
-        parent.send((count, took_s))
+        parent.send(turn(answer, endless, seconds, clock))
     parent.send(list(map(answer, bodies[:4])))
 
 
@@ -203,11 +223,41 @@ class Side:
         self.requests += requests
         self.seconds += seconds
 
-    def finish(self) -> list[float]:
-        """End the process. Returns the numbers in its last responses."""
-        text = b" ".join(self._ask(0))
+    def finish(self) -> list[bytes]:
+        """End the process. Returns some responses."""
+        responses: list[bytes] = self._ask(0)
         self._process.join(ANSWER_S)
-        return [float(number) for number in re.findall(rb"-?\d+(?:\.\d+)?(?:e[-+]?\d+)?", text)]
+        return responses
+
+
+class Deployed:
+    """The model on a node, with the methods of a Side."""
+
+    def __init__(self, cluster: HttpCluster, name: str, folder: Path, bodies: list[bytes]) -> None:
+        cluster.command("deploy", name, str(folder), timeout_s=ANSWER_S)
+        self._cluster, self._name, self._bodies, self._endless = cluster, name, bodies, itertools.cycle(bodies)
+        self._connection = http.client.HTTPConnection(cluster.address("n1"), timeout=ANSWER_S)
+        self.requests, self.seconds = 0, 0.0
+
+    def _answer(self, body: bytes) -> bytes:
+        self._connection.request("POST", f"/models/{self._name}", body, {"Content-Type": "application/json"})
+        response = self._connection.getresponse()
+        assert response.status == 200, response.read()
+        return response.read()
+
+    def await_warm_up(self) -> None:
+        turn(self._answer, self._endless, WARM_UP_S, time.perf_counter)
+
+    def take_turn(self) -> None:
+        requests, seconds = turn(self._answer, self._endless, 10 * TURN_S, time.perf_counter)
+        self.requests += requests
+        self.seconds += seconds
+
+    def finish(self) -> list[bytes]:
+        outputs = [json.loads(self._answer(body))["outputs"] for body in self._bodies[:4]]
+        self._connection.close()
+        self._cluster.command("undeploy", self._name, "--yes")
+        return [json.dumps(outputs).encode()]
 
 
 def bodies_of(case: Case, rows: int) -> list[bytes]:
@@ -216,20 +266,29 @@ def bodies_of(case: Case, rows: int) -> list[bytes]:
     return [table.to_json(orient="records" if is_named else "values").encode() for table in tables]
 
 
-def measure(case: Case, root: Path, options: argparse.Namespace) -> Iterator[tuple[float, float]]:
+def measure(
+    case: Case, root: Path, cluster: HttpCluster | None, options: argparse.Namespace
+) -> Iterator[tuple[float, float]]:
     """For each pair, the seconds of a request with and without acceleration."""
     folders, bodies = [Path(tempfile.mkdtemp(dir=root)) for _ in range(2)], bodies_of(case, options.rows)
-    kind = write_model(case, folders[0], accelerate=case.name != CONTROL)
+    write_model(case, folders[0], accelerate=case.name != CONTROL)
     write_model(case, folders[1], accelerate=False)
+    kinds = {} if cluster else {folder: kind_of(folder) for folder in folders}
+
+    def start(folder: Path) -> Side | Deployed:
+        if cluster is None:
+            return Side(kinds[folder], folder, bodies, options.cpu)
+        return Deployed(cluster, f"model-{next(DEPLOYS)}", folder, bodies)
+
     for pair in range(options.pairs):
         step = -1 if pair % 2 else 1
-        ours, plain = [Side(kind, folder, bodies, options.cpu) for folder in folders[::step]][::step]
+        ours, plain = [start(folder) for folder in folders[::step]][::step]
         ours.await_warm_up()
         plain.await_warm_up()
         while ours.seconds + plain.seconds < options.seconds:
             for side in (ours, plain)[::step]:
                 side.take_turn()
-        np.testing.assert_allclose(ours.finish(), plain.finish(), rtol=1e-6)
+        np.testing.assert_allclose(numbers_in(ours.finish()), numbers_in(plain.finish()), rtol=1e-6)
         ours_s, plain_s = ours.seconds / ours.requests, plain.seconds / plain.requests
         yield ours_s, plain_s
         if not pair and not 1 / CLOSE < plain_s / ours_s < CLOSE:
@@ -243,6 +302,7 @@ def main() -> None:
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--rows", type=int, default=1, help="in each request")
     parser.add_argument("--cpu", action="store_true")
+    parser.add_argument("--node", type=int, metavar="PORT", help="the first of two")
     options = parser.parse_args()
     warnings.simplefilter("ignore")
     for module in ("in_place.accelerator", "sklearn.load"):  # once, and not in each fork
@@ -252,9 +312,12 @@ def main() -> None:
     gc.set_threshold(GC_THRESHOLD)
     print("| Model | idunno | `accelerate = false` | Ratio |\n" + "| --- " * 4 + "|", flush=True)
     medians = {}
-    with tempfile.TemporaryDirectory() as root:
+    with (
+        tempfile.TemporaryDirectory() as root,
+        HttpCluster(1, options.node) if options.node else nullcontext() as cluster,
+    ):
         for case in chosen:
-            pairs = list(measure(case, Path(root), options))
+            pairs = list(measure(case, Path(root), cluster, options))
             ours_us, plain_us = (1e6 * statistics.median(side) for side in zip(*pairs, strict=True))
             ratios = [plain_s / ours_s for ours_s, plain_s in pairs]
             medians[case.name] = statistics.median(ratios)
