@@ -14,7 +14,7 @@
 # Rule 6: A version gets another worker only once the statistics reflect its last change, and loses
 #         nothing within a window or ten load times of it. Processes need no such pause, since those
 #         that still load count as idle. In its first window, a scheduler only restores minimums and
-#         adds processes.
+#         adds processes to a version that has no rivals.
 # Rule 7: A version that is confined to some nodes comes first there, before any that has room on
 #         another node. Memory on a GPU is a second budget, under the same rules.
 # Rule 8: A minimum is kept in different zones where there is room. No move worsens the spread.
@@ -133,8 +133,10 @@ def place(state: State, now_ms: int) -> list[Change]:
     neediest_first = sorted(state.versions, key=lambda one: (len(one.kept) / one.weight, one.key))
     for version in sorted(neediest_first, key=lambda one: len(one.holders) if one.is_confined else math.inf):
         plan.restore_minimum(version)
+    has_rivals = sum(one.has_requests or one.has_work for one in state.versions) > 1
+    grows_from_ms = state.began_ms + (WINDOW_MS if has_rivals else RECENT_MS)
     for version in neediest_first:
-        if now_ms >= state.began_ms + RECENT_MS and version.key not in plan.changed:
+        if now_ms >= grows_from_ms and version.key not in plan.changed:
             plan.add_processes(version)
         if now_ms >= state.began_ms + WINDOW_MS:
             for rule in (plan.add_worker, plan.make_room_for_jobs, plan.move, plan.add_zone, plan.shrink):
@@ -329,11 +331,13 @@ class _Plan:
         )
 
     def _cores_needed(self, version: Version, node: NodeId) -> float:
-        """The cores that the version's requests use on the node, or will with its new processes.
-        Idle processes take none."""
-        busy = version.use.get(node, _UNUSED).busy
+        """The cores that the version's requests may soon use on the node. One that is nearly idle
+        reserves none for its earlier peak."""
+        use = version.use.get(node, _UNUSED)
+        if use.busy < LOW_LOAD:
+            return use.busy
         is_new = version.key in self._grown or version.is_settling(self._now_ms)
-        return max(busy, self._kept[version.key].get(node, 0)) if is_new and busy >= LOW_LOAD else busy
+        return max(use.peak, self._kept[version.key].get(node, 0) if is_new else 0)
 
     def _short_of_cores(self, version: Version, node: NodeId) -> Version | None:
         """Another version whose requests wait within its share, because the worker's cores are used

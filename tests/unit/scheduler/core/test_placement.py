@@ -19,7 +19,7 @@ def world_of(count: int, slots: int, memory: int, *models: Asked) -> Asking:
     return Asking(workers(count, slots, memory * MB), {one.name: one for one in models})
 
 
-@pytest.mark.parametrize("seed", [*seeds(40), 128])  # the last one: a model lost memory, and then cores
+@pytest.mark.parametrize("seed", [*seeds(40), 110, 128])  # a model regains cores; it loses memory, then cores
 @pytest.mark.sampled
 def test_load_that_changes_is_answered_and_nothing_goes_to_and_fro(seed: int) -> None:
     assert complaints(seed) == []
