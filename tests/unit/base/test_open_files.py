@@ -48,19 +48,20 @@ def test_a_node_may_open_what_the_system_allows_and_its_children_what_is_usual()
 
 def test_a_process_without_descriptors_names_its_limit(tmp_path: Path) -> None:
     factory = ChildFactory(Sandboxes(str(tmp_path)))
+    limit = len(os.listdir("/proc/self/fd")) + 256  # runners of earlier tests leave theirs open
 
     async def start_model() -> None:
         with ExitStack() as stack:
             with pytest.raises(OSError, match="Too many") as refused:
                 open_all(stack)
             assert reason(refused.value) == f"Too many open files; {WHEN_MANY_OPEN}"
-            assert shortage() == f"256 of 256 possible files and connections are open; {WHEN_MANY_OPEN}"
+            assert shortage() == f"{limit:,} of {limit:,} possible files and connections are open; {WHEN_MANY_OPEN}"
             with pytest.raises(ModelFailed, match=r"allow more open files"):
                 await factory()  # uvloop says "Unknown error -1" here
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(asyncio.sleep(0))
-        allow(256)
+        allow(limit)
         runner.run(start_model())
         raise_limit()
         assert shortage() == ""
