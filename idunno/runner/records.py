@@ -166,7 +166,7 @@ class RecordReader:
         if keys == self._last_keys and objects is not value and self._types:
             self._decoder = self._decoder_of(keys)
         self._last_keys = keys
-        rows = [list(map(list(one.values()).__getitem__, probe.rows[0])) for one in objects]
+        rows: list[Cells] = [list(map(list(one.values()).__getitem__, probe.rows[0])) for one in objects]
         return Records(rows, probe.note, probe.columns)
 
     def _make_decoder(self, keys: tuple[str, ...]) -> msgspec.json.Decoder[Any] | None:
