@@ -11,6 +11,9 @@ worker for each core, one thread for numerical libraries, and no access log. The
 node. Both get the same warm-up, and then bursts in alternating order. A ratio is the median of the
 pairs. The responses must agree afterwards, numbers to six digits. A project takes about 25 s.
 
+Each of the peer's workers has its own port and an equal share of the connections, as behind a load
+balancer that costs nothing. The deploy declares the route, or the app would have only one process.
+
 --keep    keeps the environments and the node there, so that packages are installed once.
 --plain   measures each project again with `accelerate = false`.
 --check   only starts each project, and compares the responses.
@@ -30,7 +33,7 @@ from typing import NamedTuple
 
 from bench.apps.hosting import Server
 from bench.apps.projects.listing import Project, example, read_projects
-from bench.apps.projects.servers import Node, environment_of, own_server
+from bench.apps.projects.servers import Node, environment_of, own_workers
 from bench.support.online_load import Burst, in_turn, median
 from tests.cluster.harness import CommandFailed
 
@@ -74,10 +77,9 @@ def compare(node: Node, project: Project, args: argparse.Namespace, *, accelerat
     """None after a mere check."""
     environment, port, result = environment_of(project, args.keep), args.port + 2, None
     with (
-        own_server(project, environment, port, args.keep / f"{project.name}.log") as process,
+        own_workers(project, environment, port, args.keep) as theirs,
         node.serving(project, environment, accelerate=accelerate) as url,
     ):
-        theirs = Server(f"http://127.0.0.1:{port}{project.path}", process, *project.request())
         ours = Server(url + project.path, node.pid("n1"), *project.request())
         if not args.check:
             in_turn([ours, theirs], CONNECTIONS, 1, args.warm_up)

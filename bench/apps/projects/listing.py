@@ -25,7 +25,7 @@ class Project(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     packages: list[str] | None = None  # None: its requirements.txt; empty: those of this Python
     variables: dict[str, str] = {}
     deploy: list[str] = []  # more flags
-    server: str = ""  # the arguments of `python -m`, with {port} and {cores}
+    server: str = ""  # the arguments of `python -m` for one worker, with {port}
     path: str = "/predict"
     headers: dict[str, str] = {}
     json: Any = None

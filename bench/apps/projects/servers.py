@@ -11,19 +11,20 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.apps.hosting import CORES
+from bench.apps.hosting import CORES, Server
 from bench.apps.projects.listing import Project
-from bench.support.online_load import HttpCluster
+from bench.support.online_load import Burst, HttpCluster, median
 from idunno import connect_async
 from idunno.scheduler.api.calls import LOAD, LoadModel
 
 SERVER_PACKAGES = ("uvicorn", "uvloop", "httptools", "gunicorn")
-UVICORN = "uvicorn --port {port} --workers {cores} --loop uvloop --http httptools --no-access-log --log-level error"
-GUNICORN = "gunicorn --bind 127.0.0.1:{port} --workers {cores} --worker-class gthread --log-level error"
+UVICORN = "uvicorn --port {port} --loop uvloop --http httptools --no-access-log --log-level error"
+GUNICORN = "gunicorn --bind 127.0.0.1:{port} --worker-class gthread --log-level error"
 """One thread that keeps connections open is faster than the default worker, and than several."""
 ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
 DEPLOY_S = 900
@@ -70,7 +71,7 @@ def own_server(project: Project, environment: Environment, port: int, log: Path)
     """Its first process. Like a node it has its own session, by which Linux may divide the CPU."""
     is_asgi = environment.pins is None or "starlette==" in environment.pins.read_text()
     line = project.server or f"{UVICORN if is_asgi else GUNICORN} {project.app}"
-    command = [environment.python, "-m", *shlex.split(line.format(port=port, cores=CORES))]
+    command = [environment.python, "-m", *shlex.split(line.format(port=port))]
     variables = {**os.environ, **ONE_THREAD, "PYTHONPATH": project.app_dir, **project.variables}
     with (
         copy_of(project) as folder,
@@ -81,6 +82,32 @@ def own_server(project: Project, environment: Environment, port: int, log: Path)
             yield server.pid
         finally:
             server.terminate()
+
+
+class Workers:
+    """Servers of one worker each, which get equal shares of the connections. Behind one port, the
+    first worker to wake up would accept most of them, and leave the other cores idle."""
+
+    def __init__(self, servers: list[Server]) -> None:
+        self._servers, self.url = servers, servers[0].url
+
+    def burst(self, connections: int, seconds: int = 1) -> Burst:
+        servers = self._servers[:connections]
+        shares = [len(range(at, connections, len(servers))) for at in range(len(servers))]
+        with ThreadPoolExecutor(len(servers)) as pool:
+            bursts = list(pool.map(lambda server, share: server.burst(share, seconds), servers, shares))
+        return median(bursts)._replace(per_s=sum(burst.per_s for burst in bursts))
+
+
+@contextmanager
+def own_workers(project: Project, environment: Environment, first_port: int, logs: Path) -> Iterator[Workers]:
+    """The project's own server, once for each core."""
+    with ExitStack() as stack:
+        processes = {}
+        for port in range(first_port, first_port + CORES):
+            server = own_server(project, environment, port, logs / f"{project.name}-{port}.log")
+            processes[f"http://127.0.0.1:{port}{project.path}"] = stack.enter_context(server)
+        yield Workers([Server(url, process, *project.request()) for url, process in processes.items()])
 
 
 class Node(HttpCluster):
