@@ -365,8 +365,7 @@ class Dispatcher:
             raise NotFound(f"version {version} of model {model} does not serve: version {route.version} does")
         for one in (route, target) if route.is_unloaded else (target,):
             if one.state == "failed" or one.is_unloaded or one.fits_nowhere:  # else it is being placed or loaded
-                state = "unavailable" if one.fits_nowhere else one.state  # "undeployed" would read as deleted
-                raise NotReady(f"model {model} is {state}: {one.reason}; see `idunno models`")
+                raise NotReady(f"model {model} is {one.shown_state}: {one.reason}; see `idunno models`")
         return pool or self._pool((model, target.version))
 
     def _pool(self, key: tuple[str, int]) -> ReplicaPool:

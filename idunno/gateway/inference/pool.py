@@ -198,7 +198,7 @@ class ReplicaPool:
         if not self.channels and self.replicas.refusal is not None:
             why = str(self.replicas.refusal)
             if route is not None and route.state != "deployed":
-                why = f"it is {route.state}: {route.reason}"
+                why = f"it is {route.shown_state}: {route.reason}"
             if request.load_began:
                 waited = LOAD_WAIT_NOTE.format(self._owner.clock() - request.load_began)
                 why = f"{waited} ({why}); see `idunno explain {model}`"

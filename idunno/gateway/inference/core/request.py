@@ -294,6 +294,11 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
         return next((other for other in self.others if other.version == version), None)
 
     @property
+    def shown_state(self) -> str:
+        """The state for an error. "undeployed" would read as deleted when only its node is away."""
+        return "unavailable" if self.fits_nowhere else self.state
+
+    @property
     def may_replay(self) -> bool:
         """Whether it may get a copy of a request that another version answers."""
         return not self.has_network or (self.signature is not None and bool(self.signature.route))

@@ -152,5 +152,5 @@ def check_ready(service: InferenceService, request: Request) -> None:
 def check_serves(route: ModelRoute) -> None:
     """Raises NotReady."""
     if route.state != "deployed":
-        state = "loading" if route.loading else route.state
+        state = "loading" if route.loading else route.shown_state
         raise NotReady(f"model {route.model} is {state}{route.reason and f': {route.reason}'}")

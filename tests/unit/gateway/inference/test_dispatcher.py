@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from idunno.base.compat import TIMED_OUT
-from idunno.base.errors import Unavailable
+from idunno.base.errors import NotReady, Unavailable
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import ChannelFree, Predict, Predicted, encode, from_gateway
 from idunno.gateway.inference import dispatcher as predictions
@@ -16,6 +16,7 @@ from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelR
 from idunno.gateway.inference.core.routing import LatencyTracker
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.pool import BYPASS_AFTER
+from idunno.gateway.protocols.common.predictions import check_serves
 from idunno.ipc.chunk_size import FIRST_ROWS
 from idunno.ipc.inference import BatchResponse, BodyRequest, Output, Refusal, RowsRequest, StreamRequest
 from idunno.ipc.packets import Ended, Packets, pair
@@ -413,6 +414,8 @@ async def test_a_model_whose_only_node_is_away_is_not_called_undeployed() -> Non
         request = w.submit()
         await request.ended()
         assert str(request.error).startswith("model m is unavailable: n3 is away")
+        with pytest.raises(NotReady, match="model m is unavailable: n3 is away"):
+            check_serves(route)
 
 
 @pytest.mark.parametrize(
