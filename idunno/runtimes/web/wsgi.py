@@ -143,6 +143,8 @@ class _Response:
         self, status: str, headers: Iterable[tuple[str, str]], exc_info: Any = None
     ) -> Callable[[bytes], None]:
         if exc_info is not None:
+            if self._posted:  # as PEP 3333 asks: the error page would go out with the first status
+                raise exc_info[1]
             self._errors.append(exc_info[1])
         if not self._posted:
             encoded = [

@@ -1,6 +1,7 @@
 """A WSGI app's responses, on their way from its threads to the loop."""
 
 import asyncio
+import sys
 import threading
 
 import pytest
@@ -72,6 +73,27 @@ async def test_a_failed_send_ends_an_endless_response_which_was_never_far_ahead(
     with pytest.raises(RuntimeError, match="refused"):
         await asyncio.wait_for(begin(WsgiAdapter(app, 1, None), send), WAIT_S)
     assert len(made) <= UNSENT_MAX
+
+
+@pytest.mark.parametrize(("has_started", "expected"), [(False, [500, b"sorry", b""]), (True, [200])])
+async def test_an_error_page_is_sent_only_with_its_own_status(has_started, expected):
+    def app(environ, start_response):
+        if has_started:
+            start_response("200 OK", [])
+        try:
+            return [b"%d" % int("one")]
+        except ValueError:
+            start_response("500 Internal Server Error", [], sys.exc_info())
+            return [b"sorry"]
+
+    sent = []
+
+    async def send(event):
+        sent.append(event.get("status") or event["body"])
+
+    with pytest.raises(ValueError, match="one"):
+        await asyncio.wait_for(begin(WsgiAdapter(app, 1, None), send), WAIT_S)
+    assert sent == expected
 
 
 async def test_the_only_thread_survives_an_exception():
