@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from idunno.base.descriptors import read_kernel_file
 from idunno.models.hosted.web import WEB
 from idunno.scheduler.core.common.messages import Demand, Key
 from idunno.worker.hosting.channels import ProcessChannel
@@ -34,7 +35,7 @@ def read_thread_times(pid: int) -> dict[str, ThreadTimes]:
     with suppress(OSError):
         for thread in Path(f"/proc/{pid}/task").iterdir():
             with suppress(OSError):  # it has just ended
-                ran_ns, waited_ns, *_ = (thread / "schedstat").read_bytes().split()
+                ran_ns, waited_ns, *_ = read_kernel_file(f"{thread}/schedstat").split()
                 found[thread.name] = ThreadTimes(int(ran_ns), int(waited_ns))
     return found
 
@@ -59,7 +60,8 @@ class CoreWaits:
     def _stretched(self, demand: Demand, pids: list[int]) -> Demand:
         if not (pids and demand.calls_us and demand.waited_us):  # the threads are read only while requests overlap
             return demand
-        factor = max(1.0, min(self._slowdown(pids), len(pids) * REPORT_US / demand.calls_us))
+        until_full = len(pids) * REPORT_US / demand.calls_us
+        factor = max(1.0, min(self._slowdown(pids), until_full))
         return replace(demand, calls_us=round(demand.calls_us * factor), waited_us=round(demand.waited_us * factor))
 
     def _slowdown(self, pids: list[int]) -> float:

@@ -1,10 +1,11 @@
 """An app that waits for a core counts as busy."""
 
+import os
 from types import SimpleNamespace
 
 import pytest
 
-from idunno.node.gateway.core_waits import CoreWaits, ThreadTimes
+from idunno.node.gateway.core_waits import CoreWaits, ThreadTimes, read_thread_times
 from idunno.scheduler.core.common.messages import Demand
 
 QUEUED = Demand("app", 1, waited_us=1_000_000, calls_us=300_000)
@@ -32,3 +33,9 @@ def test_only_the_time_since_the_last_report_counts_while_threads_come_and_go():
 def test_the_load_of_other_models_and_of_an_ended_process_stays():
     assert waits_of("gguf", {"7": ThreadTimes(300, 600)}).added_to([QUEUED]) == [QUEUED]
     assert waits_of("web", {}).added_to([QUEUED]) == [QUEUED]
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/schedstat"), reason="the kernel does not count the times")
+def test_the_times_are_read_from_the_kernel():
+    assert str(os.getpid()) in read_thread_times(os.getpid())
+    assert read_thread_times(0) == {}
