@@ -134,13 +134,17 @@ class ModelProcesses:
         others mostly fill the cores with threads."""
         spec, runtime = self._spec, self._assignment.runtime
         threads = self._cores.threads_of_next(1.0, is_first=False)
+        # Libraries may read variables at their import, and every load of an MLflow model sets one.
+        imports_early = spec.settings == NO_SETTINGS and runtime != "mlflow"
 
         async def load(runner: Runner) -> Signature | None:
-            if spec.settings == NO_SETTINGS:  # libraries may read the variables at their import
+            if imports_early:
                 await runner.prepare(runtime, threads)
             await first_load()
             signature = next(iter(self.signatures.values()), None)
             if signature is None or self._limit == 1 or not (kind(runtime).libraries or takes_frame(signature)):
+                return None
+            if imports_early and signature.variables:  # the folder sets some
                 return None
             request = _with_settings(Load(folder, runtime, threads, signature), spec.settings)
             role = ProcessRole(*self._key, is_writable=self._is_writable, settings=spec.settings, is_standby=True)
@@ -164,9 +168,7 @@ class ModelProcesses:
         """One more process with the model. It is not added to `idle`. It gets the threads of the
         one that it `replaces`."""
         spec = dataclasses.replace(self._spec, gpu=gpu, settings=settings)
-        if replaces is not None:  # it is as old as that one
-            self.standby.drop(self._key)
-        if self.count and not is_private and (standby := await self._activate_standby(spec, stored)) is not None:
+        if self.count and not is_private and (standby := await self._activate_standby(spec, signature)) is not None:
             return standby
         self.count += 1
         runner: Runner | None = None
@@ -230,19 +232,20 @@ class ModelProcesses:
             await runner.settle(signature, timeout_s=LOAD_S)
             self.signatures[runner] = signature
 
-    async def _activate_standby(self, spec: ProcessSpec, stored: StoredSignature) -> Runner | None:
+    async def _activate_standby(self, spec: ProcessSpec, signature: Signature | None) -> Runner | None:
         """The standby as one more process, if it has the settings and threads that one needs."""
+        if signature is None:
+            return None
         threads = self._cores.threads_of_next(self._cores_used, is_first=False)
         self.count += 1  # it may still be loading
         try:
-            taken = await self.standby.take(self._key, (spec, threads))
+            runner = await self.standby.take(self._key, (spec, threads), signature)
         finally:
             self.count -= 1
-        if taken is None:
+        if runner is None:
             return None
-        runner, signature = taken
         self.count += 1
-        self.signatures[runner] = stored.with_digest(signature)
+        self.signatures[runner] = signature
         runner.on_exit = partial(self._on_exit, runner)
         runner.activate(signature)
         return runner

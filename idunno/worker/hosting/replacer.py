@@ -27,6 +27,7 @@ class Replacer:
         await volumes.wait(host.key)  # the old one serves while a new volume is prepared
         while host.state in ("loading", "restarting"):
             await self._loader.wait_for_change()
+        self._loader.standby.drop(host.key)  # it is as old, and has the same settings
         async with host.awake():
             if not old.alive:
                 return

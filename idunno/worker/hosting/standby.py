@@ -16,6 +16,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks, begin
 from idunno.ipc.control import Count, Run
 from idunno.models.signature import Signature
+from idunno.models.timeouts import LOAD_S
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.runner import Runner
 
@@ -26,7 +27,7 @@ KEEP_S: Final = 300.0
 REHEARSALS_MAX: Final = 12
 """Enough for the count and the cost probe of one job."""
 REHEARSAL_S: Final = 10.0
-"""A job that takes longer to plan has little to gain from a standby, which is then killed."""
+"""A job that takes longer to plan has little to gain from a standby."""
 
 
 @dataclass(slots=True)
@@ -96,17 +97,24 @@ class Standby:
 
         process.work.append(begin(repeat(process.work[-1]), f"rehearsal of model {key[0]}"))
 
-    async def take(self, key: Key, terms: object) -> tuple[Runner, Signature] | None:
-        """The model's process once it has loaded, for the caller to close. One that was loaded on
-        other terms ends."""
+    async def take(self, key: Key, terms: object, signature: Signature) -> Runner | None:
+        """The model's process once it has loaded and uses `signature`, for the caller to close.
+        One that was loaded on other terms ends."""
         if self.key != key or (process := self._pop()) is None:
             return None
         try:
-            if process.terms == terms:
-                await asyncio.wait(process.work)
-                if process.runner is not None and process.runner.alive and process.signature is not None:
-                    runner, process.runner = process.runner, None
-                    return runner, process.signature
+            if process.terms != terms:
+                return None
+            await asyncio.wait(process.work)
+            runner = process.runner
+            if runner is None or not runner.alive or process.signature is None:
+                return None
+            if process.signature != signature:  # real rows may have shown that it must not batch
+                await runner.settle(signature, timeout_s=LOAD_S)
+            process.runner = None
+            return runner
+        except IdunnoError as error:
+            log.info("standby model process not used", extra={"model": key[0], "code": error.code})
             return None
         finally:
             self._discard(process)

@@ -86,11 +86,15 @@ async def test_a_model_that_fails_to_load_is_not_loaded_twice(tmp_path: Path, pr
         assert processes.loads == ["m"]
 
 
-@pytest.mark.parametrize("obstacle", ["memory", "one core", "no spares", "limit", "single", "web", "no table"])
+@pytest.mark.parametrize(
+    "obstacle", ["memory", "one core", "no spares", "limit", "single", "web", "no table", "variables"]
+)
 async def test_some_models_get_none(tmp_path: Path, processes: Processes, obstacle: str) -> None:
     configs = {"memory": {"memory_bytes": 2 * NEED - 1}, "one core": {"slots": 1}, "no spares": {"warm_runner": False}}
     fields = {"single": {"has_one_process": True}, "web": {"runtime": "web"}, "no table": {"runtime": "python"}}
     processes.signature = replace(SIGNATURE, processes=int(obstacle == "limit"))
+    if obstacle == "variables":
+        processes.signature = replace(SIGNATURE, variables=("PANDAS_COPY_ON_WRITE",))
     async with worker(tmp_path, processes, **configs.get(obstacle, {})) as w:
         assign(w, **fields.get(obstacle, {}))
         await until(lambda: bool(w.scheduler.reports) and w.agent.loader.standby.key is None)
@@ -119,6 +123,32 @@ async def test_it_ends_unused(tmp_path: Path, processes: Processes, cause: str) 
             w.scheduler.assign()
         await until(lambda: not waiting.alive)
         assert not processes.activated
+
+
+async def test_it_ends_at_a_restart_without_free_memory(tmp_path: Path, processes: Processes) -> None:
+    async with worker(tmp_path, processes) as w:
+        await deploy(w, processes)
+        w.agent.loader.available = lambda: 0
+        await w.agent.host("m", 1).restart()
+        assert w.agent.loader.standby.key is None
+        processes.closed -= 1  # such a restart closes the old process twice
+
+
+async def test_it_serves_requests_with_the_current_signature(tmp_path: Path, processes: Processes) -> None:
+    async with worker(tmp_path, processes) as w:
+        await deploy(w, processes)
+        host = w.agent.host("m", 1)
+        host.signature = replace(host.signature, batched=False)
+        host.grow(1)
+        await until(lambda: processes.activated == 1)
+        assert processes.settled == [host.signature]
+
+
+async def test_it_imports_nothing_ahead_of_an_mlflow_model(tmp_path: Path, processes: Processes) -> None:
+    async with worker(tmp_path, processes) as w:
+        assign(w, runtime="mlflow")
+        await until(lambda: processes.closed == 1)
+        assert not processes.prepared
 
 
 async def test_it_expires(tmp_path: Path, processes: Processes, monkeypatch: pytest.MonkeyPatch) -> None:
