@@ -2,8 +2,9 @@
 
     python -m bench apps hosting [--rounds 9] [--only TEXT] [--port N]
 
-Flask is compared with a threaded gunicorn, if that is installed. Each case first runs until
-autoscaling has settled. The measured route is the declared one, so its rows are sampled.
+Flask is compared with gunicorn, if that is installed. Each of its workers has one thread, and keeps
+connections open. Each case first runs until autoscaling has settled. The measured route is the
+declared one, so its rows are sampled.
 """
 
 from __future__ import annotations
@@ -90,10 +91,10 @@ class Server(Target):
 def own_server(folder: str, app: str, port: int, module: str = "main") -> Iterator[tuple[str, int]]:
     """Its name and process."""
     words = f"uvicorn --port {port} --loop uvloop --http httptools --no-access-log"
-    if app == "wsgi":
-        words = (
-            f"gunicorn --bind 127.0.0.1:{port} --threads 8" if find_spec("gunicorn") else f"{words} --interface wsgi"
-        )
+    if app == "wsgi" and find_spec("gunicorn"):
+        words = f"gunicorn --bind 127.0.0.1:{port} --worker-class gthread"
+    elif app == "wsgi":
+        words += " --interface wsgi"
     command = [sys.executable, "-m", *words.split(), "--workers", str(CORES), "--log-level", "error"]
     with subprocess.Popen([*command, f"{module}:{app}"], cwd=folder) as server:
         try:

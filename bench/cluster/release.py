@@ -6,6 +6,8 @@ CHECKOUT holds the other release's source, which runs with this environment's pa
 do next to no work, which would hide idunno's. Each side has two single nodes, since equal processes
 differ by a few percent, and all take turns. A ratio is our speed over the other's: the median of
 the rounds. --cases selects the cases with one of these words. A round takes 45 s. It needs wrk.
+
+This checkout's client submits the jobs of both sides, so the clients are not compared.
 """
 
 from __future__ import annotations

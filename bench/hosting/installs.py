@@ -12,6 +12,9 @@ starts with empty caches, in a new cluster or virtual environment.
 idunno's time is that of the command and of all the node's processes. Its install is a first deploy
 minus a second one, which finds the packages installed. To show any cost that an install leaves for
 later, the whole first deploy is also compared with uv's install plus an import of the app.
+
+The sides do unequal work: uv compiles every file, while idunno skips the packages' `tests/`
+folders, which are large in pandas and scikit-learn. A ratio is of times, so lower is better.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The benchmarks that the README quotes, at a tiny size and without a package index.
+"""The README's main benchmarks, at a tiny size and without a package index.
 
 Each compares its own outputs with its peer's or the expected ones. No test looks at a speed.
 """
