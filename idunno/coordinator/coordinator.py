@@ -42,7 +42,7 @@ from idunno.coordinator.state_machine.length_limits import check_lengths
 from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
-from idunno.coordinator.state_machine.schema.names import is_output_name
+from idunno.coordinator.state_machine.schema.names import is_task_output
 from idunno.coordinator.state_machine.schema.results import convert
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import A, Actor, Call, Method, Peers, Q, left_s
@@ -75,7 +75,7 @@ def is_deferrable(command: c.Command) -> bool:
     """Whether this is a command that each task causes. A node that depends on one of these makes a
     consistent read first, so learners may get them late (decision 99)."""
     if isinstance(command, c.BeginPut):
-        return is_output_name(command.name)
+        return is_task_output(command.name)
     return isinstance(command, c.CompleteTask | CompleteSplit)
 
 

@@ -32,7 +32,7 @@ CHECK_S: Final = 0.5
 check before. What it still lacks is then less than half an election timeout (Raft thesis,
 4.2.1)."""
 RESPONDS_MS: Final = 500
-"""A learner counts as responding if a message from it arrived within this time."""
+"""A learner counts as responding if it has left no heartbeat unanswered for longer."""
 STEP_S: Final = 10.0
 KEY_S: Final = 5.0
 KEY_BACKOFF_S: Final = 10.0
@@ -78,7 +78,6 @@ class Elector:
 
     async def _lead(self, term: Term) -> None:
         mark = Index(0)
-        key_holders: set[NodeId] = set()
         retry_at_s: dict[NodeId, float] = {}
         while self._driver.is_leader and self._driver.term == term:
             try:
@@ -86,7 +85,7 @@ class Elector:
                 change = self._next_change(before, retry_at_s) if before else None
                 # `_prepare` makes a call, and the voters may have changed or fallen silent
                 # meanwhile. So decide again.
-                prepared = change is not None and await self._prepare(change, key_holders, retry_at_s)
+                prepared = change is not None and await self._prepare(change, retry_at_s)
                 if change is not None and prepared and self._next_change(before, retry_at_s) == change:
                     await self._apply_change(change)
                 if self._machine.roster.key_is_stale:
@@ -119,9 +118,13 @@ class Elector:
         zones = {record.node: record.zone for record in roster}
         return next_change(zones, voters, self._me, ready=ready, silent=silent, away=away, leaving=self._leaving)
 
-    async def _prepare(self, change: Change, key_holders: set[NodeId], retry_at_s: dict[NodeId, float]) -> bool:
-        """Make sure that a new voter has the CA's key. Returns whether the change can be made."""
-        if not change.joins or change.node in key_holders:
+    async def _prepare(self, change: Change, retry_at_s: dict[NodeId, float]) -> bool:
+        """Send a new voter the CA's key. Returns whether the change can be made.
+
+        A node that has the key gets it again, which shows that it is alive: the silence of a
+        learner goes unnoticed until its next turn.
+        """
+        if not change.joins:
             return True
         key = self._ca_key_pem()
         if key is None:
@@ -129,7 +132,6 @@ class Elector:
         else:
             try:
                 await self._peers.to(change.node).call(CA_KEY, CaKey(key), timeout_s=KEY_S)
-                key_holders.add(change.node)
                 return True
             except IdunnoError as error:
                 log.warning("node did not take the CA's key", extra={"node_id": change.node, "problem": str(error)})

@@ -62,7 +62,7 @@ class StalledFollowers:
             return member
         seen = self._seen.get(member.node)
         if seen is None:
-            self._seen[member.node] = _Seen(follower.match, self._now_s(), commit)
+            self._seen[member.node] = _Seen(follower.match, self._now_s(), Index(commit - follower.deferred))
             return member
         if follower.match != seen.match or follower.match >= commit:
             seen.match, seen.moved_s = follower.match, self._now_s()

@@ -57,7 +57,7 @@ def output_name(job: str, task: int) -> str:
     return f"{job_directory(job)}output/{task:06d}.jsonl"
 
 
-def is_output_name(name: str) -> bool:
+def is_task_output(name: str) -> bool:
     """Whether this is the name of a task's output."""
     return name.startswith(JOBS) and "/output/" in name
 

@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 from typing import Any, Literal
 
+from idunno.base.errors import DeadlineExceeded
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.driver import FollowerView
 from idunno.coordinator.leader.voter_changes import Elector
@@ -23,6 +24,7 @@ class Driver:
         self.is_leader, self.term, self.last_index = True, Term(3), Index(9)
         self.voters = frozenset({me})
         self.seen = dict.fromkeys(others, WELL)
+        self.are_others_frozen = False
         self.changes: list[frozenset[NodeId]] = []
 
     def followers(self) -> dict[NodeId, FollowerView]:
@@ -41,6 +43,8 @@ class Node:
         self.driver, self.name, self.dies = driver, name, dies
 
     async def call(self, *_: Any, **__: Any) -> None:
+        if self.driver.are_others_frozen:
+            raise DeadlineExceeded("no response")
         if self.dies:
             self.driver.seen[self.name] = replace(WELL, silent_ms=2_000)
 
@@ -78,9 +82,9 @@ class Coordinator:
         self.machine, self.me = World().machine, me
 
 
-async def lead(dying: int) -> tuple[Driver, Peers]:
+async def lead(dying: int, *, then_frozen: bool = False) -> tuple[Driver, Peers]:
     """For a look that only sees how far the log is, and three more; `dying` of the others die while
-    they are given the key."""
+    they are given the key. `then_frozen`: then all are learners again, and freeze unnoticed."""
     me, *others = [record.node for record in World().machine.roster.nodes()]
     driver = Driver(me, others)
     peers = Peers(driver, set(others[:dying]))
@@ -91,6 +95,9 @@ async def lead(dying: int) -> tuple[Driver, Peers]:
     elector._wake = wake = Wake()
     elector.role_changed(True, Term(3))
     for _ in range(4):
+        await wake.look()
+    if then_frozen:
+        driver.voters, driver.are_others_frozen = frozenset({me}), True
         await wake.look()
     await elector.stop()
     return driver, peers
@@ -106,3 +113,8 @@ def test_who_dies_while_it_is_given_the_key_does_not_become_a_voter() -> None:
 def test_who_lives_becomes_one_and_then_the_next() -> None:
     driver, _ = asyncio.run(lead(dying=0))
     assert [len(voters) for voters in driver.changes][:2] == [2, 3]
+
+
+def test_a_learner_that_has_the_key_and_froze_between_two_turns_does_not_become_a_voter() -> None:
+    driver, _ = asyncio.run(lead(dying=0, then_frozen=True))
+    assert len(driver.voters) == 1

@@ -12,7 +12,7 @@ NODE = NodeId("n2")
 class World:
     def __init__(self) -> None:
         self.state, self.match, self.commit, self.now_s, self.term = "active", 5, 5, 100.0, 1
-        self.installing = False
+        self.installing, self.deferred = False, 0
         self.standstill = StalledFollowers(
             self._view, self._followers, lambda: (Term(self.term), Index(self.commit)), lambda: self.now_s
         )
@@ -21,7 +21,7 @@ class World:
         return [MemberView(NODE, "n2", "h:2", self.state, 1, 3, 0, "")]
 
     def _followers(self) -> dict[NodeId, FollowerView]:
-        return {NODE: FollowerView(Index(self.match), 0, installing=self.installing)}
+        return {NODE: FollowerView(Index(self.match), 0, installing=self.installing, deferred=self.deferred)}
 
     def after(self, seconds: float) -> str:
         """What is said of it then; it is looked at twice a second."""
@@ -81,3 +81,9 @@ def test_one_that_is_sent_a_snapshot_for_long_has_no_bad_disk() -> None:
     world.commit, world.installing = 9, True
     assert world.after(STILL_S + 1) == "failed"  # no write is to wait for it
     assert "is receiving a snapshot" in world.standstill.view()[0].reason
+
+
+def test_a_learner_that_only_waits_for_its_turn_is_active() -> None:
+    world = World()
+    world.commit, world.deferred = 9, 4
+    assert world.after(2) == "active"
