@@ -323,7 +323,8 @@ def _one_hot_encoder(step: Any, features: Sequence[Feature]) -> Transform:
     def run(matrix: Array) -> Array:
         encoded, rows = np.zeros((len(matrix), width + 1)), np.arange(len(matrix))  # the last column is nowhere
         if len(matrix) == 1:
-            encoded.put(list(map(int, map(_Lookup.of_cell, lookups, matrix[0].tolist()))), 1)
+            places = map(_Lookup.of_cell, lookups, matrix[0].tolist())
+            encoded.put(list(map(int, places)), 1)
         else:
             for at, look_up in enumerate(lookups):
                 encoded[rows, look_up(matrix[:, at]).astype(np.intp)] = 1

@@ -166,7 +166,7 @@ class Accelerator:
         if (race := route.race) is None:
             if record.work_s < route.retry_s:
                 return _without_form(entry, record, model, given, keywords)
-        elif race.is_due():
+        elif race.is_due() and not _adds_in_any_order(model):
             with race.trial(count) as by_library:
                 if by_library:
                     return self.unaccelerated(partial(entry.run, **keywords), model, given)
@@ -265,6 +265,12 @@ def _new_route(record: Record, key: object) -> Route:
     if len(record.routes) >= ROUTES_MAX:
         record.routes.clear()
     return record.routes.setdefault(key, Route())
+
+
+def _adds_in_any_order(model: Any) -> bool:
+    """Whether it is a forest with threads, whose last bits vary between calls of the library."""
+    attributes = vars(model)
+    return "estimators_" in attributes and attributes.get("n_jobs") not in (None, 1)
 
 
 def _on_few_threads(catboost: Method, model: Any, given: Any, /, **keywords: Any) -> Any:

@@ -43,15 +43,21 @@ class History:
     def is_reloaded(self) -> bool:
         return self.short_lives >= SHORT_LIVES
 
+    @property
+    def penalty_s(self) -> float:
+        """The extra work that the library must do before each compilation."""
+        return WORK_PER_LOSS * self.lost_s
+
     def skips_unknown(self) -> bool:
         """Count a call of an object without a record. Returns whether it stays without."""
         self.unknown_calls += 1
-        return self.short_lives >= SHORT_LIVES and self.unknown_calls % RECORDED_ONE_IN > 0
+        return self.is_reloaded and self.unknown_calls % RECORDED_ONE_IN > 0
 
     def on_end(self, record: Record) -> None:
         """An object has ended, or changed."""
         self.lost_s = max(0.0, self.lost_s + record.debt_s)
-        self.is_trusted &= WORK_PER_LOSS * self.lost_s == 0
+        if self.penalty_s:
+            self.is_trusted = False
         if record.calls <= CALLS_MIN and not record.forms and not self.is_trusted:
             self.short_lives += 1
 
@@ -103,7 +109,7 @@ class Record:
     why_later: str = "it has not done enough work yet to repay compiling"
 
     def may_compile(self) -> bool:
-        needed_s = WORK_S + WORK_PER_LOSS * self.history.lost_s
+        needed_s = WORK_S + self.history.penalty_s
         has_earned = self.calls >= CALLS_MIN and self.work_s - self.compiled_at_s >= needed_s
         return (has_earned or self.history.is_trusted) and self.calls >= self.retry_at
 
@@ -112,4 +118,7 @@ class Record:
 
     def repay(self, race: Race) -> None:
         """Count a compiled call. Before the first round, it is taken to save half the time."""
-        self.debt_s -= self.work_s / max(1, self.calls) / 2 if race.saving_s is None else race.saving_s
+        if race.saving_s is None:
+            self.debt_s -= self.work_s / max(1, self.calls) / 2
+        else:
+            self.debt_s -= race.saving_s

@@ -27,7 +27,7 @@ SUITES = {
     "linear_model": ["base", "coordinate_descent", "logistic", "ridge", "sgd"],
     "linear_model/_glm": ["glm"],
     "model_selection": ["classification_threshold"],
-    "preprocessing": ["common", "data", "encoders", "function_transformer", "target_encoder"],
+    "preprocessing": ["common", "data", "encoders", "function_transformer", "label", "target_encoder"],
     "svm": ["svm"],
     "tree": ["tree"],
 }

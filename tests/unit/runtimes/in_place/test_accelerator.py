@@ -208,15 +208,23 @@ def test_the_library_keeps_the_size_of_batch_that_it_wins_without_a_look_at_the_
     assert part.compiled_calls == compiled_calls + 1
 
 
+def test_a_forest_with_threads_stays_compiled_so_that_its_bits_do_not_vary(start):
+    model, _ = make("RandomForestRegressor", n_jobs=2).fit(ROWS, ROWS[:, 0]), start(eager=True)
+    assert len({model.predict(ROWS).tobytes() for _ in range(100)}) == 1
+    assert parts()["RandomForestRegressor.predict"].compiled_calls == 100
+
+
 @pytest.mark.parametrize("fitted_as", [str, object])
 def test_a_label_encoder_gives_the_results_and_errors_of_its_library(fitted_as):
     import pandas as pd
+
+    typed = [partial(pd.Series, dtype=one) for one in (object, "string")]
 
     def program():
         model = make("LabelEncoder").fit(np.array(["no", "yes", "maybe"], fitted_as))
         for _ in range(2):
             for labels in (["yes"], ["no", "maybe"], ["maybe not"], ["new"], [None], [1], [], [["no"]]):
-                for container in (list, np.array, pd.Series, pd.DataFrame):
+                for container in (list, np.array, pd.Series, pd.DataFrame, *typed):
                     seen = observed(partial(model.transform, container(labels)))
                     yield seen | {"result": described(seen["result"])}
             model.classes_ = np.append(model.classes_, "new")
