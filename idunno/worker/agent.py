@@ -186,7 +186,7 @@ class Agent:
             cache=self._cache,
             files=files,
             disk=disk,
-            slots=Slots(self._config.slots),
+            slots=Slots(self._config.slots, self._is_leaving),
             slot_count=self._config.slots,
             all_tasks=lambda: (work.state for work in self._running.values()),
             stores=asyncio.Semaphore(HELD_PER_SLOT * self._config.slots),
@@ -357,6 +357,10 @@ class Agent:
         """Splits alone never fill a worker, since they pause for another task."""
         has_only_splits = all(work.lease.is_dataset for work in self._running.values() if work.state.needs_slot)
         return self._prefetch.has_spare(self._unfinished_us()) or (has_only_splits and self._offered_full is not None)
+
+    def _is_leaving(self, key: tuple[str, int]) -> bool:
+        host, memory = self._hosts.get(key), self.loader.memory.models.get(key)
+        return host is not None and memory is not None and (memory.draining or host.restarts.is_replacing)
 
     def _cost_us(self, lease: Lease) -> int:
         host = self._hosts.get((lease.model, lease.model_version))

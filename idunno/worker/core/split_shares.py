@@ -34,7 +34,7 @@ class HeldSplit(msgspec.Struct, eq=False):
     model: str  # whose share its rows count in
     row_s: float  # by the sample
     served_s: float = 0.0  # when it arrived, or its model last had a turn
-    is_overdue: bool = False
+    is_overdue: bool = False  # it runs to its end, whatever its model's lead
 
 
 class SplitShares:

@@ -72,15 +72,7 @@ class Processes:
             )
         if self.next_turn is None:
             return await runner.run(request, timeout_s=left_s)
-        return await runner.run_in_turns(request, self._pause, timeout_s=left_s)
-
-    async def _pause(self, rows: int) -> float:
-        """A NextTurn whose wait does not count in the task's time."""
-        assert self.next_turn is not None
-        paused_s = self._clock()
-        turn_s = await self.next_turn(rows)
-        self._began_s += self._clock() - paused_s
-        return turn_s
+        return await runner.run_in_turns(request, self.next_turn, timeout_s=left_s)
 
 
 async def run_task(processes: Processes, request: Run, suspects: Collection[int]) -> TaskResult:

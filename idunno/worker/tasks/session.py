@@ -129,7 +129,7 @@ async def open_session(
     limit_s += 0 if host.signature is None else host.signature.timeout_s
     with state.context.slots.lending(state.ticket):
         runner = await host.acquire()
-    processes = Processes(host, runner, state.clock, CALLS_S if has_steps else limit_s)
+    processes = Processes(host, runner, state.unpaused_s, CALLS_S if has_steps else limit_s)
     if state.phase == "computing" and state.computing_from_s is None:
         state.computing_from_s = state.clock()
     done = False

@@ -9,10 +9,11 @@
 #         core/split_shares.py orders them.
 # Rule 5: A paused split keeps its process. So no other task of its model begins before it goes on,
 #         and a task that waits for a process lends its slot.
+# Rule 6: An eviction or a restart waits for a model's splits, so these are no longer held back.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final
 from weakref import WeakValueDictionary
@@ -46,7 +47,10 @@ class Ticket(msgspec.Struct, eq=False):
 
 
 class Slots:
-    def __init__(self, count: int) -> None:
+    """A worker's slots. `is_leaving`: whether a model's processes are to end after their tasks."""
+
+    def __init__(self, count: int, is_leaving: Callable[[Key], bool] = lambda model: False) -> None:
+        self._is_leaving = is_leaving
         self.shares = SplitShares()
         self._free = count  # negative from the end of a loan until the next turn or task ends
         self._waiters: dict[Ticket, asyncio.Future[None]] = {}  # in order of arrival
@@ -135,8 +139,10 @@ class Slots:
         if first is None or first.split is None:
             return first
         now_s = asyncio.get_running_loop().time()
-        ranks = {one: self.shares.rank(one.split, now_s) for one in able if one.split is not None}
-        return min(ranks, key=ranks.__getitem__)
+        splits = {one: one.split for one in able if one.split is not None}
+        for one, split in splits.items():
+            split.is_overdue |= self._is_leaving(one.model)
+        return min(splits, key=lambda one: self.shares.rank(splits[one], now_s))
 
     def _vacate(self, ticket: Ticket) -> None:
         if ticket.has_slot:

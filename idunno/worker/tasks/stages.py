@@ -305,7 +305,7 @@ class Stages:
         """Run one model. Returns its result, and the seconds that it took."""
         file = replace(source.file, options=call.options)
         async with self._session(call.step, offset) as session:
-            began_s = self._state.clock()
+            began_s = self._state.unpaused_s()
             try:
                 count = source.counted or await self._count(session, call.step, file)
             except ModelDied as death:  # counting checks the model on some rows; the run finds the fatal one
@@ -320,7 +320,7 @@ class Stages:
                 raise RowsInteract
             request = replace(file.request(count, rows, out), only_timed=self._state.is_plan, skipped=call.skipped)
             result = await session.run(replace(request, inline=STAGE_INLINE_BYTES), file.row_s, offset)
-            return result, self._state.clock() - began_s
+            return result, self._state.unpaused_s() - began_s
 
     async def _count(self, session: ModelSession, step: int, file: InputFile) -> RowCount:
         count = await session.count(file, RULES, is_part=step >= len(self._pipeline.readers))

@@ -117,6 +117,10 @@ class TaskState:
             raise NotReady(f"model {model} version {version} is not held here")
         return host
 
+    def unpaused_s(self) -> float:
+        """A clock that stands still while a split waits for its next turn."""
+        return self.clock() - (0.0 if self.turns is None else self.turns.paused_s)
+
     @asynccontextmanager
     async def slot(self, host: ModelHost) -> AsyncIterator[None]:
         """Hold the model, and then a slot: others may compute while the model is loaded."""

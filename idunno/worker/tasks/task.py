@@ -52,14 +52,13 @@ class Task:
     def held_with_times(self) -> Held:
         """`held`, with its rows and how long it has computed or queued. A dataset's planning and
         commit have no times, so the scheduler starts no second one beside a long one."""
-        state, held, paused_s = self.state, self.held, 0.0
-        if state.turns is not None:
-            held, paused_s = replace(held, rows=state.turns.rows), state.turns.paused_s
+        state = self.state
+        held = self.held if state.turns is None else replace(self.held, rows=state.turns.rows)
         if state.phase == "fetching" or not state.needs_slot:
             return held
         if state.computing_from_s is None:
             return replace(held, queued_ms=int((state.clock() - self.times.ended_s) * 1000))
-        return replace(held, computing_ms=max(1, int((state.clock() - state.computing_from_s - paused_s) * 1000)))
+        return replace(held, computing_ms=max(1, int((state.unpaused_s() - state.computing_from_s) * 1000)))
 
     async def run(self) -> None:
         """Work until the lease is over. Raises only CancelledError."""

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pyarrow as pa
 import pytest
+from deltalake import write_deltalake
 
 import idunno
 from tests.cluster.datasets.conftest import Cluster, Lake
+
+pytestmark = pytest.mark.cluster
 
 ROWS = 40
 
@@ -30,5 +34,12 @@ def test_rows_that_interact_only_across_files_are_refused(lake: Lake, suffix):
 def test_rows_that_pass_are_scored(lake: Lake):
     for first in (0, ROWS):
         lake.put(f"{first}.parquet", {"x": range(first, first + ROWS), "z": range(first, first + ROWS)})
+    lake.run("slow-sums")
+    assert len(lake.table()) == 2 * ROWS
+
+
+def test_delta_table_is_scored(lake: Lake):
+    for rows in (range(ROWS), range(ROWS, 2 * ROWS)):
+        write_deltalake(lake.input, pa.table({"x": rows, "z": rows}), mode="append")
     lake.run("slow-sums")
     assert len(lake.table()) == 2 * ROWS

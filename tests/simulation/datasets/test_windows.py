@@ -9,6 +9,8 @@ from typing import NamedTuple
 
 import pytest
 
+from idunno.scheduler.api.calls import ByModel
+from idunno.scheduler.api.setup import RESTART
 from idunno.scheduler.state.views import Work, job_info
 from tests.simulation.datasets.site import Site
 from tests.simulation.fakes.models import SLOWER
@@ -90,3 +92,29 @@ def gaps(samples: list[tuple[float, ...]]) -> list[float]:
 def test_every_window_is_within_20_percent(case):
     for kind, samples in watch(case).items():
         assert max(gaps(samples)) < 0.2, kind
+
+
+@pytest.mark.parametrize("event", ["restart", "eviction"])
+def test_process_that_must_end_does_not_wait_through_pauses(event):
+    """A cheap split takes 5 s, or 105 s with its pauses."""
+    site = Site(World("leaving", 1), "s3")
+
+    async def story(world):
+        await site.begin()
+        await site.put("in/0.jsonl", b"1\n" * 5_000)
+        for model, cost in {"costly": 20, "cheap": 1}.items():
+            await site.deploy(model, b"%b%d" % (SLOWER, cost))
+            await site.start(model, f"{model}/", batch_size=500)
+        await world.until(lambda: min(machine.counts[f"rows of cost {cost}"] for cost in (1, 20)) > 20, "turns", 200)
+        if event == "restart":
+            async with asyncio.timeout(20):
+                await site.call(RESTART, ByModel("cheap"))
+        else:
+            cheap = machine.node.agent.loader.memory.models["cheap", 1]
+            cheap.draining = True
+            await world.until(lambda: not cheap.tasks, "the end of its splits", 20)
+
+    (machine,) = site.world.machines
+    machine.cost.query_s = ROW_S
+    machine.config = replace(machine.config, slots=1)
+    site.world.run(story)

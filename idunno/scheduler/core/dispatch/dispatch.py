@@ -5,9 +5,9 @@
 # Rule 2: A worker gets tasks only of models that it reports ready, and no more than it requested,
 #         except for one urgent task, and for splits that take turns with those of another model.
 #         While such a task exists, every poll gets one. queues.py orders models, clients and jobs.
-#         A worker does not get tasks that failed on it while
-#         another worker may take them. An excluded worker gets an occasional probe task
-#         (health.py). A paused worker finishes its tasks, and counts as having no model ready.
+#         A worker does not get tasks that failed on it while another worker may take them. An
+#         excluded worker gets an occasional probe task (health.py). A paused worker finishes its
+#         tasks, and counts as having no model ready.
 # Rule 3: A lost worker's leases end at once. But a task is leased again only when the end of its
 #         attempt is applied, so that the log counts a poison task's attempts, whichever node leads.
 # Rule 4: A new leader withholds ready tasks, because workers may already have them. It waits until
