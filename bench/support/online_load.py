@@ -11,6 +11,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -111,6 +112,21 @@ class Target:
                 with contextlib.suppress(OSError):  # it has just ended
                     found += int(thread.read_text().split()[0]) / 1e9
         return found
+
+
+class Workers:
+    """Servers of one worker each, which get equal shares of the connections. Behind one port, the
+    first worker to wake up would accept most of them, and leave the other cores idle."""
+
+    def __init__(self, servers: list[Target]) -> None:
+        self._servers, self.url = servers, servers[0].url
+
+    def burst(self, connections: int, seconds: int = 1) -> Burst:
+        servers = self._servers[:connections]
+        shares = [len(range(at, connections, len(servers))) for at in range(len(servers))]
+        with ThreadPoolExecutor(len(servers)) as pool:
+            bursts = list(pool.map(lambda server, share: server.burst(share, seconds), servers, shares))
+        return median(bursts)._replace(per_s=sum(burst.per_s for burst in bursts))
 
 
 def in_turn(targets: Sequence[Target], connections: int, rounds: int, seconds: int = 1) -> list[list[Burst]]:

@@ -1,6 +1,6 @@
 """Requests of one JSON row to models of tables, beside the same models behind a tuned FastAPI.
 
-    python -m bench tables online [MODEL ...] [--rounds 3] [--no-install] [--port N]
+    python -m bench tables online [MODEL ...] [--rounds 3] [--workers 2] [--no-install] [--port N]
 
 xgb, lgb500, cat500, rf, lr
              models of bench/support/tables_data.py, at 1 and 16 connections
@@ -11,6 +11,8 @@ python       a model.py that takes a DataFrame, and calls lr
 It needs wrk, and fastapi, uvicorn[standard], orjson and the models' libraries in this environment.
 Before it is timed, each server's responses are compared with the library's. With --no-install, the
 models use this environment's packages, so no package index is needed.
+
+FastAPI has --workers processes, which get equal shares of the connections.
 
 A request to idunno crosses two processes, so one client gains little where the library's call is
 cheap. Many clients gain from batching.
@@ -38,10 +40,11 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer
 
 from bench.support import tables_data
-from bench.support.online_load import ROOT, HttpCluster, Target, in_turn, median
+from bench.support.online_load import ROOT, HttpCluster, Target, Workers, in_turn, median
 
 CONNECTIONS = dict.fromkeys(("xgb", "lgb500", "cat500", "rf", "lr"), (1, 16))
 CONNECTIONS |= dict.fromkeys(("library", "function", "python"), (1,))
+APP = "bench.peers.tables_fastapi:app"
 CHECKED_ROWS = 20
 WARM_UP_S = 4
 """A new process records its first 200 rows for the next deploy, and its first 512 for drift."""
@@ -79,16 +82,7 @@ def save_model(name: str, made: Path, folder: Path) -> Path:
 @contextlib.contextmanager
 def fastapi(models: Path, port: int) -> Iterator[int]:
     """Yields the id of its process."""
-    command = [
-        sys.executable,
-        "-m",
-        "uvicorn",
-        "bench.peers.tables_fastapi:app",
-        "--port",
-        str(port),
-        "--log-level",
-        "error",
-    ]
+    command = [sys.executable, "-m", "uvicorn", APP, "--port", str(port), "--log-level", "error"]
     with subprocess.Popen(command, cwd=ROOT, env=os.environ | {"MODELS": str(models)}) as process:
         try:
             yield process.pid
@@ -110,8 +104,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("models", nargs="*", metavar="MODEL", help="default: all")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--workers", type=int, default=2)
     parser.add_argument("--no-install", action="store_true", help="models use this environment's packages")
-    parser.add_argument("--port", type=int, default=18200, help="the first of three")
+    parser.add_argument("--port", type=int, default=18200, help="the first of two, and one for each worker")
     options = parser.parse_args()
     if unknown := set(options.models) - set(CONNECTIONS):
         parser.error(f"no such model: {', '.join(unknown)}")
@@ -120,14 +115,17 @@ def main() -> None:
     with HttpCluster(1, options.port) as cluster:
         made, folders = cluster.directory / "made", cluster.directory / "models"
         files = {name: save_model(name, made, folders / name) for name in options.models or CONNECTIONS}
-        with fastapi(folders, options.port + 2) as process:
-            servers = {cluster.address("n1"): cluster.pid("n1"), f"127.0.0.1:{options.port + 2}": process}
+        with contextlib.ExitStack() as stack:
+            ports = range(options.port + 2, options.port + 2 + options.workers)
+            peers = {f"127.0.0.1:{port}": stack.enter_context(fastapi(folders, port)) for port in ports}
             print("| model | connections | requests/s of idunno, FastAPI | CPU a request, us | ratio |")
             for name, file in files.items():
                 if options.no_install:
                     file.with_name("requirements.txt").touch()
                 cluster.command("deploy", name, str(file.parent))
-                targets = [Target(f"http://{address}/models/{name}", pid, body) for address, pid in servers.items()]
+                node = Target(f"http://{cluster.address('n1')}/models/{name}", cluster.pid("n1"), body)
+                workers = [Target(f"http://{address}/models/{name}", pid, body) for address, pid in peers.items()]
+                targets = [node, Workers(workers)]
                 for target in targets:
                     check(target.url, file, rows)
                 targets[0].burst(1, WARM_UP_S)

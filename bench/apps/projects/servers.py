@@ -11,14 +11,13 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 from bench.apps.hosting import CORES, Server
 from bench.apps.projects.listing import Project
-from bench.support.online_load import Burst, HttpCluster, median
+from bench.support.online_load import HttpCluster, Workers
 from idunno import connect_async
 from idunno.scheduler.api.calls import LOAD, LoadModel
 
@@ -82,21 +81,6 @@ def own_server(project: Project, environment: Environment, port: int, log: Path)
             yield server.pid
         finally:
             server.terminate()
-
-
-class Workers:
-    """Servers of one worker each, which get equal shares of the connections. Behind one port, the
-    first worker to wake up would accept most of them, and leave the other cores idle."""
-
-    def __init__(self, servers: list[Server]) -> None:
-        self._servers, self.url = servers, servers[0].url
-
-    def burst(self, connections: int, seconds: int = 1) -> Burst:
-        servers = self._servers[:connections]
-        shares = [len(range(at, connections, len(servers))) for at in range(len(servers))]
-        with ThreadPoolExecutor(len(servers)) as pool:
-            bursts = list(pool.map(lambda server, share: server.burst(share, seconds), servers, shares))
-        return median(bursts)._replace(per_s=sum(burst.per_s for burst in bursts))
 
 
 @contextmanager
