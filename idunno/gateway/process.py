@@ -46,6 +46,7 @@ from idunno.gateway.http.tls import following_context
 from idunno.gateway.inference.core.request import InferenceRequest, Stopping
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.inference.spinning import LoopSpinner
 from idunno.gateway.protocols.rpc.requests import RpcRequests
 from idunno.gateway.protocols.web.core.hosts import HostNames
 from idunno.gateway.reader_process import ReaderProcess
@@ -222,6 +223,7 @@ async def _run(control: int) -> None:
     logging.getLogger().addHandler(NodeLogHandler(link))
     logging.getLogger().setLevel(logging.INFO)
     process = link.gateway = Process(loop, link, time.monotonic)
+    process.dispatcher.on_sent_alone = LoopSpinner(loop.call_soon).on_sent
     loop.add_reader(link.fileno(), link.on_readable)
     while not process.ended.is_set():
         with suppress(TimeoutError):

@@ -87,6 +87,7 @@ class Dispatcher:
         self._meter, self._demand_due = Meter(), 0.0
         self._refusal: IdunnoError | None = None  # of all further requests
         self.run_in_steps: Callable[[InferenceRequest], None]
+        self.on_sent_alone: Callable[[InferenceRequest], None] = lambda request: None
         self.inbound = InboundPeers(self.submit, self._tunnels_of)
         self.outbound = OutboundPeers(link.fetch_invitation, self._on_replicas_changed, link.rng)
 
@@ -119,6 +120,8 @@ class Dispatcher:
                 return
             else:
                 is_sent = (is_bundle or pool.singles >= BYPASS_AFTER) and pool.send_unqueued(request, self._loop.time())
+                if is_sent and not is_bundle:
+                    self.on_sent_alone(request)
             if not is_sent:
                 pool.queue.put(request)
         except IdunnoError as error:
