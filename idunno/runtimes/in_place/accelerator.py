@@ -268,7 +268,7 @@ def _new_route(record: Record, key: object) -> Route:
 
 
 def _adds_in_any_order(model: Any) -> bool:
-    """Whether it is a forest with threads, whose last bits vary between calls of the library."""
+    """Whether it is an ensemble with threads, whose last bits may vary in the library."""
     attributes = vars(model)
     return "estimators_" in attributes and attributes.get("n_jobs") not in (None, 1)
 

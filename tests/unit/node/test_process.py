@@ -31,6 +31,7 @@ class Starting(nodes.Node):
             self.answers.set()
         identity = SimpleNamespace(node="00" * 8)
         platform: Any = SimpleNamespace(identity=identity, boot=1, disk=None, close=self.answers.wait)
+        platform.remembered, platform.cores = SimpleNamespace(members=[]), 2
         super().__init__(NodeConfig(name="n1", listen="127.0.0.1:7400"), platform, None)
 
     def _make(self) -> None:
