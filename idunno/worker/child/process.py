@@ -79,6 +79,7 @@ from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.child.cpu_use import CpuUse
+from idunno.worker.child.responses import EXTENSION_MAX, EXTENSION_MIN_S, Responses, charged_s  # noqa: F401
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
 from idunno.worker.hosting.runner import CodeFailed, ModelDied, NextTurn, ProcessRole
@@ -99,11 +100,6 @@ STOP_S: Final = 5.0
 process killed, which costs seconds without responses."""
 CHECK_S: Final = 5.0
 """How often the process is checked for a hung request."""
-EXTENSION_MIN_S: Final = 0.01
-"""A task's timeout is extended by the time spent on online requests, if it is at least this."""
-EXTENSION_MAX: Final = 10
-"""The longest extended timeout, as a multiple of the original: a task is owed a tenth of the time,
-and the time spent on requests is self-reported by the process."""
 VOLUME_DRAIN_S: Final = 15.0
 """For the open requests of a process with a volume. New ones wait meanwhile, and for only 30 s."""
 
@@ -148,7 +144,7 @@ class ChildRunner:
         self._call_s, self._is_web = CALL_S, False
         self._hang_timer: asyncio.TimerHandle | None = None
         self._excused_until_s = 0.0
-        self._header = b""  # of a response whose body has not been read yet
+        self._responses = Responses(self._stdout)
         self._lines = LastLines()
         self._cpu_use: CpuUse | None = None
         self._tasks = [asyncio.create_task(self._lines.read(self._stderr)), asyncio.create_task(self._end_group())]
@@ -273,8 +269,7 @@ class ChildRunner:
             response = await self._exchange(step, "finish a task", timeout_s, left_s)
             if not isinstance(response, Paused):
                 return await self._take_result(request, await self._expect(TaskResult, step, response))
-            took_s = now_s() - began_s
-            left_s -= max(took_s - (self._requests_s - requests_s), took_s / EXTENSION_MAX)
+            left_s -= charged_s(now_s() - began_s, self._requests_s - requests_s)
             try:
                 step = Resume(await next_turn(max(0, response.rows)))
             except BaseException:
@@ -451,7 +446,7 @@ class ChildRunner:
         """Return the next response. If this raises, the process is gone, or has stopped its work
         and is idle. `left_s`: what earlier turns have left of the timeout."""
         try:
-            return await self._read_within(left_s)
+            return await self._responses.read_within(left_s, lambda: self._requests_s)
         except TimeoutError:
             slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
             if stoppable and await self._try_stop(STOP_S):
@@ -478,37 +473,13 @@ class ChildRunner:
             self._abandon()
             raise
 
-    async def _read_within(self, timeout_s: float) -> Response:
-        """The next response. Time spent on online requests does not count. Raises TimeoutError."""
-        now_s, activity = asyncio.get_running_loop().time, None if self._channel is None else self._channel.activity
-        ends_s, requests_s = now_s() + timeout_s, 0.0 if activity is None else activity.requests_s
-        latest_s = now_s() + EXTENSION_MAX * timeout_s
-        while True:
-            try:
-                async with asyncio.timeout_at(min(latest_s, ends_s)):
-                    return await self._read_response()
-            except TimeoutError:
-                if self._channel is None or activity is None or activity.requests_s - requests_s < EXTENSION_MIN_S:
-                    raise
-                if now_s() >= latest_s:
-                    raise
-                ends_s, requests_s = now_s() + activity.requests_s - requests_s, activity.requests_s
-
-    async def _read_response(self) -> Response:
-        """Read a response. After a cancellation, the next call resumes the same one."""
-        if not self._header:
-            self._header = await self._stdout.readexactly(control.LENGTH.size)
-        payload = await self._stdout.readexactly(control.frame_length(self._header))
-        self._header = b""
-        return control.decode_response(payload)
-
     async def _try_stop(self, timeout_s: float) -> bool:
         """Ask the process to stop its task. Returns whether it did, and is idle."""
         try:
             self._stdin.write(control.encode(Stop()))
             async with asyncio.timeout(timeout_s):
-                if isinstance(await self._read_response(), Paused):  # it has crossed the Stop
-                    await self._read_response()
+                if isinstance(await self._responses.read(), Paused):  # it has crossed the Stop
+                    await self._responses.read()
         except (TimeoutError, DecodeError, asyncio.IncompleteReadError, ConnectionError) as error:
             log.info("model not stopped", extra={"model": self._model, "error": str(error)})
             return False
