@@ -23,7 +23,7 @@ import asyncio
 import logging
 import math
 import random
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Container, Sequence
 from itertools import takewhile
 from typing import Final, Protocol, TypeVar
@@ -59,7 +59,7 @@ from idunno.wire.calls import Method
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import IdleModels
 from idunno.worker.core.model_memory import ModelMemory
-from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskPrefetch
+from idunno.worker.core.task_stock import HELD_PER_SLOT
 from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
 from idunno.worker.datasets.inspector import Directors
 from idunno.worker.datasets.run import Runs
@@ -76,6 +76,7 @@ from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.storage.quick_loads import QuickLoads
 from idunno.worker.storage.scratch import Scratch
+from idunno.worker.tasks.offer import Offer
 from idunno.worker.tasks.slots import Slots
 from idunno.worker.tasks.state import TaskContext
 from idunno.worker.tasks.task import Task
@@ -208,14 +209,12 @@ class Agent:
         self._models_changed, self._spaced_until_s = False, 0.0
         self._running: dict[tuple[str, int], Task] = {}
         self._history: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
-        self._prefetch = TaskPrefetch(self._config.slots)
+        self._offer = Offer(self._running.values(), self._hosts, slots=self._config.slots, threads=self._config.threads)
         self._reports: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._term, self._assignments_mark = Term(0), 0
         self._leader_changed, self._leader_since_s = asyncio.Event(), -math.inf
         self._poll_again = asyncio.Event()
-        self._offered_slots = 0  # `free` of the poll in flight
-        self._offered_full: list[str] | None = None  # and its `full_models`
         self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
         self.background = Tasks()  # they use the hosts, so they end first
@@ -336,28 +335,6 @@ class Agent:
     def _accepts_tasks(self) -> bool:
         return not self._stopping and self._resume_timer is None
 
-    def _free_slots(self) -> int:
-        if not self._accepts_tasks:
-            return 0
-        if not self._config.threads:  # else each model can use all slots
-            hosts = (self._hosts.get(key) for key in {key for work in self._running.values() for key in work.models})
-            self._prefetch.slots = max(1, min(self._config.slots, sum(host.processes_max for host in hosts if host)))
-        return self._prefetch.free(self._unfinished_us(), len(self._running))
-
-    def _unfinished_us(self) -> list[int]:
-        """The estimated durations of the tasks that still need a slot; 0: unknown."""
-        return [work.state.cost_us for work in self._running.values() if work.state.needs_slot]
-
-    def _full_models(self) -> list[str] | None:
-        unfinished = (work.lease for work in self._running.values() if work.state.needs_slot)
-        splits = Counter(lease.model for lease in unfinished if lease.is_dataset)
-        return self._prefetch.full_models(splits, len(self._running)) if self._accepts_tasks else None
-
-    def _has_spare(self) -> bool:
-        """Splits alone never fill a worker, since they pause for another task."""
-        has_only_splits = all(work.lease.is_dataset for work in self._running.values() if work.state.needs_slot)
-        return self._prefetch.has_spare(self._unfinished_us()) or (has_only_splits and self._offered_full is not None)
-
     def _is_leaving(self, key: tuple[str, int]) -> bool:
         host, memory = self._hosts.get(key), self.loader.memory.models.get(key)
         return host is not None and memory is not None and (memory.draining or host.restarts.is_replacing)
@@ -369,8 +346,7 @@ class Agent:
     async def _poll(self) -> PollResponse | None:
         """The scheduler's response, or None if the poll was cut short to report a change."""
         self._poll_again.clear()
-        self._offered_slots = self._free_slots()
-        self._offered_full = self._full_models()
+        self._offer.renew(accepts_tasks=self._accepts_tasks)
         self.context.slots.shares.on_poll()
         ready = [host.key for host in self._hosts.values() if host.is_serving]
         held = [work.held_with_times for work in self._running.values()]
@@ -382,7 +358,7 @@ class Agent:
         request = Poll(
             self._me,
             self._boot,
-            self._offered_slots,
+            self._offer.free,
             ready,
             held,
             self._assignments_mark,
@@ -395,8 +371,8 @@ class Agent:
             kept=self._keeper.kept,
             mismatched=self._mismatched(),
             restarts=dict(self.loader.restarts),
-            has_spare=self._accepts_tasks and self._has_spare(),
-            full_models=self._offered_full,
+            has_spare=self._accepts_tasks and self._offer.has_spare(),
+            full_models=self._offer.full_models,
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
         news = asyncio.create_task(self._poll_again.wait())
@@ -408,7 +384,7 @@ class Agent:
             await abandon(call, news)
 
     def _on_slot_freed(self) -> None:
-        if self._offered_slots == 0 and (self._free_slots() > 0 or self._full_models() != self._offered_full):
+        if self._offer.is_outdated(accepts_tasks=self._accepts_tasks):
             self._poll_again.set()
 
     def _back_off(self) -> None:
@@ -448,12 +424,8 @@ class Agent:
             if known.held.attempt >= lease.attempt:
                 return  # the same lease came twice
             self._drop(known, f"attempt {lease.attempt} replaces it")
-        cost_us, others = self._cost_us(lease), [work.lease for work in self._running.values()]
-        is_here = any(other.input_blocks == lease.input_blocks for other in others)
-        fetch_bytes = 0 if is_here else lease.input_size
-        has_room = self._prefetch.take(cost_us, self._unfinished_us(), len(others), fetch_bytes=fetch_bytes)
-        is_offered = lease.is_dataset and self._offered_full is not None
-        if not (has_room or is_offered or self._has_spare()):
+        cost_us = self._cost_us(lease)
+        if not self._offer.take(lease, cost_us):
             log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._running)})
             return
         work = Task(lease, self.context, cost_us)
