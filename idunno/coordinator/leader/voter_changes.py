@@ -36,7 +36,10 @@ RESPONDS_MS: Final = 500
 STEP_S: Final = 10.0
 KEY_S: Final = 5.0
 KEY_BACKOFF_S: Final = 10.0
-"""The backoff after a node has not accepted the CA's key."""
+"""The backoff after a node has not accepted the CA's key, or has not synced the log."""
+SYNC_S: Final = 5.0
+"""For a learner to sync the entries that waited for its turn."""
+SYNC_POLL_S: Final = 0.02
 
 
 class Elector:
@@ -119,7 +122,7 @@ class Elector:
         return next_change(zones, voters, self._me, ready=ready, silent=silent, away=away, leaving=self._leaving)
 
     async def _prepare(self, change: Change, retry_at_s: dict[NodeId, float]) -> bool:
-        """Send a new voter the CA's key. Returns whether the change can be made.
+        """Send a new voter the CA's key and the log. Returns whether the change can be made.
 
         A node that has the key gets it again, which shows that it is alive: the silence of a
         learner goes unnoticed until its next turn.
@@ -132,10 +135,26 @@ class Elector:
         else:
             try:
                 await self._peers.to(change.node).call(CA_KEY, CaKey(key), timeout_s=KEY_S)
-                return True
+                if await self._sync_deferred(change.node):
+                    return True
             except IdunnoError as error:
                 log.warning("node did not take the CA's key", extra={"node_id": change.node, "problem": str(error)})
         retry_at_s[change.node] = asyncio.get_running_loop().time() + KEY_BACKOFF_S
+        return False
+
+    async def _sync_deferred(self, node: NodeId) -> bool:
+        """Send a learner the entries that wait for its turn. Returns whether it has synced them:
+        its disk may have hung since its last turn."""
+        if (seen := self._driver.followers().get(node)) is None or not seen.deferred:
+            return True
+        now_s = asyncio.get_running_loop().time
+        commit, end_s = self._driver.commit, now_s() + SYNC_S
+        self._driver.hurry(node)
+        while now_s() < end_s and (seen := self._driver.followers().get(node)) is not None:
+            if seen.match >= commit:
+                return True
+            await asyncio.sleep(SYNC_POLL_S)
+        log.warning("node did not sync the log, so it stays a learner", extra={"node_id": node})
         return False
 
     async def _renew_key(self) -> None:

@@ -25,10 +25,15 @@ class Driver:
         self.voters = frozenset({me})
         self.seen = dict.fromkeys(others, WELL)
         self.are_others_frozen = False
+        self.commit, self.hung = Index(9), list[NodeId]()
         self.changes: list[frozenset[NodeId]] = []
 
     def followers(self) -> dict[NodeId, FollowerView]:
         return self.seen
+
+    def hurry(self, node: NodeId) -> None:
+        if node not in self.hung:
+            self.seen[node] = WELL
 
     async def change_voters(self, voters: frozenset[NodeId], timeout_s: float) -> Index:
         self.voters = frozenset(voters)
@@ -82,11 +87,14 @@ class Coordinator:
         self.machine, self.me = World().machine, me
 
 
-async def lead(dying: int, *, then_frozen: bool = False) -> tuple[Driver, Peers]:
+async def lead(dying: int, *, then_frozen: bool = False, deferred: int = 0, hung: int = 0) -> tuple[Driver, Peers]:
     """For a look that only sees how far the log is, and three more; `dying` of the others die while
-    they are given the key. `then_frozen`: then all are learners again, and freeze unnoticed."""
+    they are given the key. `then_frozen`: then all are learners again, and freeze unnoticed.
+    `deferred` entries wait for their turns, and the disks of `hung` of them hang."""
     me, *others = [record.node for record in World().machine.roster.nodes()]
     driver = Driver(me, others)
+    driver.seen = dict.fromkeys(others, replace(WELL, match=Index(9 - deferred), deferred=deferred))
+    driver.hung = others[:hung]
     peers = Peers(driver, set(others[:dying]))
     coordinator: Any = Coordinator(me)
     given: Any = driver
@@ -118,3 +126,10 @@ def test_who_lives_becomes_one_and_then_the_next() -> None:
 def test_a_learner_that_has_the_key_and_froze_between_two_turns_does_not_become_a_voter() -> None:
     driver, _ = asyncio.run(lead(dying=0, then_frozen=True))
     assert len(driver.voters) == 1
+
+
+async def test_a_learner_becomes_a_voter_only_after_it_has_synced_what_waited_for_its_turn() -> None:
+    driver, _ = await lead(dying=0, deferred=4)
+    assert driver.changes
+    driver, _ = await lead(dying=0, deferred=4, hung=9)
+    assert not driver.changes
