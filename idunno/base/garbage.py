@@ -1,10 +1,12 @@
 # Keeps the garbage collector away from objects that stay until the
-# process ends.
+# process ends, and from a call that it can deadlock.
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
 
 
 @contextmanager
@@ -19,3 +21,15 @@ def lasting() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def thread_frames() -> dict[int, FrameType]:
+    """The top frame of each thread. In older releases of Python 3.11, a collection during this
+    call can deadlock the process."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return sys._current_frames()
+    finally:
+        if was_enabled:
+            gc.enable()

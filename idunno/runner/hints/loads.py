@@ -1,6 +1,7 @@
 """Finds the lines of a model's code that load a model again for each request.
 
 Rule 1: the wrappers only watch. A loader gets its arguments, and returns its result, unchanged.
+Rule 2: warnings and logged tracebacks still name the line that has called the loader.
 """
 
 from __future__ import annotations
@@ -53,6 +54,8 @@ SOURCES_MAX: Final = 4_096
 _SAMPLED_BYTES: Final = 4_096
 _ITEMS_MAX: Final = 16
 _MODEL_METHODS: Final = ("predict", "fit", "forward")
+_HIDDEN_FILE: Final = "<frozen importlib._bootstrap: idunno's watch of loaders>"
+"""`warnings`, `logging` and interface/tracebacks.py skip frames with such a name."""
 
 
 class Place(NamedTuple):
@@ -112,6 +115,11 @@ def watch_loads(folder: str) -> None:
     after_import({module: partial(watch.wrap, names) for module, names in (OF_ANY_OBJECT | OF_MODELS).items()})
 
 
+def _hidden(wrapper: Callable[..., Any]) -> Callable[..., Any]:
+    wrapper.__code__ = wrapper.__code__.replace(co_filename=_HIDDEN_FILE)
+    return wrapper
+
+
 class _Watch(threading.local):
     """Wraps loaders. Each thread has its own attributes."""
 
@@ -136,6 +144,7 @@ class _Watch(threading.local):
         name = f"{module.partition('.src.')[0]}.{path.removesuffix('.__init__')}"
 
         @wraps(loader)
+        @_hidden
         def watched(*arguments: Any, **keywords: Any) -> Any:
             if not TRAFFIC.open or self._is_loading or checking.is_busy():  # compiling loads boosters too
                 return loader(*arguments, **keywords)
@@ -169,6 +178,7 @@ class _LikeBuiltin:
         update_wrapper(self, function)
         self._function = function
 
+    @_hidden
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         return self._function(*arguments, **keywords)
 

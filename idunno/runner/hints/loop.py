@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import inspect
-import sys
 import threading
 import time
 import traceback
@@ -17,6 +16,7 @@ from itertools import dropwhile, takewhile
 from types import FrameType
 from typing import Final
 
+from idunno.base.garbage import thread_frames
 from idunno.runner.hints.board import BOARD, TRAFFIC, file_in
 from idunno.runner.hints.stalls import BEAT_S, FOLLOW_S, STALL_S, Beat, Handler, Sample, Stalls
 from idunno.runner.patching import checking
@@ -107,7 +107,8 @@ class LoopWatch:
         beat, now_s = self._beat, time.monotonic()
         if beat is None or now_s < beat.wall_s + BEAT_S or beat.collections != _collections() or checking.is_busy():
             return None
-        if (handler := handler_of(sys._current_frames().get(self._thread), self._folder)) is None:
+        handler = handler_of(thread_frames().get(self._thread), self._folder, asyncio.current_task(self._loop))
+        if handler is None:
             return None
         cpu_s, process_s, begun = time.clock_gettime(self._clock), time.process_time(), TRAFFIC.begun
         return Sample(handler, beat, now_s, cpu_s, process_s, self._is_asleep(), begun)
@@ -125,7 +126,7 @@ def _collections() -> int:
     return int(gc.get_stats()[-1]["collections"])
 
 
-def handler_of(top: FrameType | None, folder: str) -> Handler | None:
+def handler_of(top: FrameType | None, folder: str, task: object) -> Handler | None:
     """The innermost coroutine of the app's own code, with those that await it directly."""
 
     def is_own(frame: FrameType) -> bool:
@@ -136,4 +137,5 @@ def handler_of(top: FrameType | None, folder: str) -> Handler | None:
     if not frames:
         return None
     name = " > ".join(frame.f_code.co_name for frame in reversed(frames))
-    return Handler(name, file_in(folder, frames[0]), frames[0].f_lineno or 0, frames[-1])
+    request = id(frames[-1]), id(task), TRAFFIC.ended  # a later request may get the same addresses
+    return Handler(name, file_in(folder, frames[0]), frames[0].f_lineno or 0, request)

@@ -42,8 +42,8 @@ class Handler(NamedTuple):
     name: str
     file: str
     line: int
-    frame: object
-    """Of the outermost one, which identifies the request."""
+    request: object
+    """What identifies the request. A frame would keep its files and connections open."""
 
 
 class Sample(NamedTuple):
@@ -59,7 +59,7 @@ class Sample(NamedTuple):
 
     def continues(self, earlier: Sample) -> bool:
         """Whether both are of one step: at an `await` that waits, the timer would have run."""
-        return self.beat is earlier.beat and self.handler.frame is earlier.handler.frame
+        return self.beat is earlier.beat and self.handler.request == earlier.handler.request
 
 
 @dataclass(slots=True)

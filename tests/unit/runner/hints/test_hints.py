@@ -1,15 +1,23 @@
 """What counts as a repeated load and as a blocked loop."""
 
+import asyncio
+import gc
 import io
 import pickle
+import sys
+import warnings
+import weakref
 from pathlib import Path
 
 import pytest
 
+from idunno.base.garbage import thread_frames
 from idunno.runner.hints import loads
 from idunno.runner.hints.board import Board, Traffic
 from idunno.runner.hints.loads import Loads, Place
+from idunno.runner.hints.loop import handler_of
 from idunno.runner.hints.stalls import FOLLOW_S, STALLS_MIN, Beat, Handler, Sample, Stalls
+from idunno.runner.interface.tracebacks import print_traceback
 
 
 class Model:
@@ -78,6 +86,28 @@ def test_a_wrapped_builtin_can_still_be_pickled_and_be_a_class_attribute(watched
     assert Serializer().read(pickle.dumps(pickle.loads)) is pickle.loads
 
 
+class Outdated:
+    def __init__(self):
+        self.version = 1
+
+    def __setstate__(self, state):
+        warnings.warn("an old format", stacklevel=2)
+
+
+def test_a_warning_of_a_loader_names_its_caller(watched):
+    with pytest.warns(UserWarning, match="an old format") as warned:
+        pickle.loads(pickle.dumps(Outdated()))
+    assert warned[0].filename == __file__
+
+
+def test_the_traceback_of_a_failed_load_has_its_caller(watched, capsys):
+    saved = pickle.dumps(Outdated())
+    with warnings.catch_warnings(action="error"), pytest.raises(UserWarning) as raised:
+        pickle.loads(saved)
+    print_traceback(raised.value)
+    assert "pickle.loads(saved)" in capsys.readouterr().err
+
+
 def stalled(*, steps=9, samples=6, gap_s=FOLLOW_S, cpu_s=0.0, others_s=0.0, is_asleep=False, before_s=0.0, requests=1):
     """The hint after steps with these times between their samples."""
     stalls = Stalls()
@@ -102,3 +132,28 @@ def test_a_handler_is_not_blamed_for_what_else_delays_the_loop():
     assert not stalled(is_asleep=True, cpu_s=0.00001, gap_s=0.1), "the GIL's holder waits for a core"
     assert not stalled(samples=1, before_s=0.1, requests=64), "many short steps in one turn"
     assert not stalled(steps=STALLS_MIN - 1, cpu_s=1.0), "lazy loads"
+
+
+def test_a_sample_does_not_keep_the_variables_of_a_handler_alive():
+    """Code that leaves a file or a database open relies on their end."""
+
+    async def predict():
+        connection = Model()
+        return weakref.ref(connection), here(), here()
+
+    def here():
+        return handler_of(sys._getframe(), str(Path(__file__).parent), asyncio.current_task())
+
+    async def requests():
+        return await asyncio.gather(predict(), predict())
+
+    (connection, first, again), (_, other, _) = asyncio.run(requests())
+    assert connection() is None
+    assert first.request == again.request != other.request
+
+
+def test_no_garbage_is_collected_while_the_threads_are_listed(monkeypatch):
+    monkeypatch.setattr(sys, "_current_frames", lambda: {"collects": gc.isenabled()})
+    was_enabled = gc.isenabled()
+    assert thread_frames() == {"collects": False}
+    assert gc.isenabled() == was_enabled
