@@ -17,6 +17,8 @@ import site
 import sys
 from typing import Any, Final, NamedTuple
 
+PYTHON: Final = (sys.executable, "-P", "-s", "-S", "-u")
+"""Not -I, which ignores the hash seed. Python gets no other variable of its own."""
 HAS_CONTAINER: Final = "IDUNNO_HAS_CONTAINER"
 """This variable is set in a process that has one."""
 PACKAGES: Final = "IDUNNO_PACKAGES"
@@ -32,7 +34,7 @@ SANDBOXED: Final = (
 )
 """The folders with code that only sandboxed processes import."""
 UNPACKER: Final = "idunno.worker.environments.unpack_process"
-"""It starts once for each wheel, and needs only the standard library."""
+"""It is forked for each wheel, and needs only the standard library."""
 
 
 class Plan(NamedTuple):

@@ -11,6 +11,7 @@ from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.os_errors import reason
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.spawn import ending
+from idunno.sandbox.host.forks import ForkServer
 from idunno.sandbox.host.limits import Limits, SizeLimit
 from idunno.sandbox.host.sandboxes import Sandboxes
 
@@ -30,13 +31,14 @@ async def finished(
     network: bool = False,
     variables: Mapping[str, str] | None = None,
     lines: LastLines | None = None,
+    forks: ForkServer | None = None,
 ) -> AsyncIterator[str]:
     """Run the module's `main` to completion, and yield its output folder. `lines` receives its
     standard error. Raises ModelFailed, whose message begins with `failure`."""
     lines = lines or LastLines()
     try:
         sandbox = await sandboxes.start(
-            module, arguments, read=read, network=network, variables=variables, limits=limits
+            module, arguments, read=read, network=network, variables=variables, limits=limits, forks=forks
         )
     except OSError as error:
         raise ModelFailed(f"{failure}: no process can be started: {reason(error)}") from error

@@ -38,6 +38,7 @@ from idunno.sandbox.volumes.layout import VolumeMount
 
 if TYPE_CHECKING:
     from idunno.sandbox.containers.podman import Podman
+    from idunno.sandbox.host.forks import ForkServer
 
 log = logging.getLogger("idunno.worker")
 
@@ -282,13 +283,14 @@ class Sandboxes:
         volume: VolumeMount | None = None,
         variables: Mapping[str, str] | None = None,
         limits: Limits | None = None,
+        forks: ForkServer | None = None,
     ) -> Sandbox:
         """Start a process that calls `main` of the module. Raises OSError.
 
         `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
         node's. `read`: what else it may read. `listens`: it may listen on a Unix socket. `gpu`: the
         one that it may use. `ports`: its `network` has only these, over TCP. `image`: that of its
-        container.
+        container. `forks`: the server that forks it; None: it is a new interpreter.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"
@@ -331,18 +333,22 @@ class Sandboxes:
             if libraries := await asyncio.to_thread(_make_folder, folder, environment):
                 inherited_path = self._variables.get("LD_LIBRARY_PATH")
                 overrides["LD_LIBRARY_PATH"] = f"{libraries}:{inherited_path}" if inherited_path else libraries
-            transport, pipes = await loop.subprocess_exec(
-                lambda: Pipes(loop),
-                # Not -I, which ignores the hash seed. Python gets no other variable of its own.
-                *(sys.executable, "-P", "-s", "-S", "-u", launcher.__file__, module, json.dumps(plan), *arguments),
-                pass_fds=inherited,
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.PIPE,
-                env={**self._variables, **VARIABLES, **overrides, **given, **HASH_SEED},
-                cwd=own,
-                start_new_session=True,
-            )
+            pipes, variables = Pipes(loop), {**self._variables, **VARIABLES, **overrides, **given, **HASH_SEED}
+            if forks is not None:
+                assert not inherited
+                transport = await forks.fork(pipes, module, plan, arguments, variables)
+            else:
+                transport, _ = await loop.subprocess_exec(
+                    lambda: pipes,
+                    *(*launcher.PYTHON, launcher.__file__, module, json.dumps(plan), *arguments),
+                    pass_fds=inherited,
+                    stdin=asyncio.subprocess.PIPE,
+                    stdout=asyncio.subprocess.PIPE,
+                    stderr=asyncio.subprocess.PIPE,
+                    env=variables,
+                    cwd=own,
+                    start_new_session=True,
+                )
         except BaseException:
             if container is not None:
                 await container.remove()

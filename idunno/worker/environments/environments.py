@@ -11,7 +11,13 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    aclosing,
+    asynccontextmanager,
+)
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
@@ -27,6 +33,7 @@ from idunno.models.kinds import kind, upstream
 from idunno.models.requirements.indexes import CUDA_NOTICE
 from idunno.models.requirements.stored import StoredRequirements
 from idunno.sandbox.child.launcher import UNPACKER
+from idunno.sandbox.host.forks import ForkServer
 from idunno.sandbox.host.limits import Limits, megabytes
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -267,27 +274,38 @@ class Environments(ModelCode):
             return await stored.add(wheels)
 
     async def _install(self, stored: StoredLists, wheels: list[Wheel], folder: Path, progress: Progress) -> None:
-        for number, wheel in enumerate(wheels, 1):
-            progress.step = wheel_step("installing", wheel, number, wheels)
-            async with self._lock(wheel.sha256):
-                if not await self._installed.has_package(wheel):
-                    await self._unpack(stored, wheel, folder / wheel.sha256)
+        async with unpack_server() as forks:
+            for number, wheel in enumerate(wheels, 1):
+                progress.step = wheel_step("installing", wheel, number, wheels)
+                async with self._lock(wheel.sha256):
+                    if not await self._installed.has_package(wheel):
+                        await self._unpack(forks, stored, wheel, folder / wheel.sha256)
         async with self._lock(self._installed.environment(wheels)):
             if not await self._installed.has(wheels):
                 await self._installed.finish(wheels)
 
-    async def _unpack(self, stored: StoredLists, wheel: Wheel, path: Path) -> None:
+    async def _unpack(self, forks: ForkServer, stored: StoredLists, wheel: Wheel, path: Path) -> None:
         if not await on_disk(path.exists):
             await stored.get(wheel, str(path))
         async with self._unpackers:
-            await extract_wheel(self._sandboxes, self._installed, wheel, path, self._limits)
+            await extract_wheel(self._sandboxes, forks, self._installed, wheel, path, self._limits)
 
     def _lock(self, subject: object) -> asyncio.Lock:
         return self._locks.setdefault(subject, asyncio.Lock())
 
 
+def unpack_server() -> AbstractAsyncContextManager[ForkServer]:
+    """The fork server for the wheels of one install."""
+    return aclosing(ForkServer(UNPACKER))
+
+
 async def extract_wheel(
-    sandboxes: Sandboxes, installed: Installed, wheel: Wheel, path: Path, limits: Limits | None = None
+    sandboxes: Sandboxes,
+    forks: ForkServer,
+    installed: Installed,
+    wheel: Wheel,
+    path: Path,
+    limits: Limits | None = None,
 ) -> None:
     """Turn the file at `path` into an installed package. Raises IdunnoError."""
     async with finished(
@@ -297,6 +315,7 @@ async def extract_wheel(
         failure=f"{wheel.file} cannot be installed",
         read=[str(path)],
         limits=limits,
+        forks=forks,
     ) as own:
         await installed.add_package(wheel, Path(own, "package"))
     await on_disk(path.unlink)

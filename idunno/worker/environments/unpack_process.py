@@ -4,7 +4,7 @@
 # Rule 1: only what Python imports is installed, and shared libraries. Scripts, headers and other
 #         data of a wheel are left out, because a model starts no programs.
 # Rule 2: each wheel has its own process, so that none can change a package that other users share.
-#         So this module imports little, and none of the node's packages.
+#         A fork server imports this module for them, without the node's packages.
 from __future__ import annotations
 
 import compileall

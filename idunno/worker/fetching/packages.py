@@ -15,7 +15,14 @@ from idunno.models.requirements.stored import StoredRequirements
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.sdfs.core.environment_names import is_wheel
-from idunno.worker.environments.environments import FOLDER, RESOLVING, Progress, extract_wheel, wheel_step
+from idunno.worker.environments.environments import (
+    FOLDER,
+    RESOLVING,
+    Progress,
+    extract_wheel,
+    unpack_server,
+    wheel_step,
+)
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.preferences import Wanted
 from idunno.worker.environments.resolver import BROUGHT, Resolver
@@ -72,9 +79,9 @@ class Packages:
         return await resolver.resolve(wanted, [], folder, self._progress.lines)
 
     async def _install(self, wheels: list[Wheel], folder: Path) -> None:
-        async with self._installed.held(wheels):
+        async with self._installed.held(wheels), unpack_server() as forks:
             for number, wheel in enumerate(wheels, 1):
                 self._progress.begin(wheel_step("installing", wheel, number, wheels))
                 if not await self._installed.has_package(wheel):
-                    await extract_wheel(self._sandboxes, self._installed, wheel, folder / wheel.sha256)
+                    await extract_wheel(self._sandboxes, forks, self._installed, wheel, folder / wheel.sha256)
             await self._installed.finish(wheels)

@@ -1,0 +1,145 @@
+"""The node's side of a fork server, which saves short processes the start of Python (decision 97).
+
+A forked process looks like any subprocess to its Sandbox, which enforces the same limits on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import socket
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import Final
+
+from idunno.base import tasks
+from idunno.ipc.last_lines import LastLines
+from idunno.ipc.spawn import ending
+from idunno.sandbox.child import fork_server
+from idunno.sandbox.child.launcher import PYTHON, Plan
+
+START_S: Final = 120.0
+"""Enough to start Python on an overloaded machine."""
+
+
+class ForkServer:
+    """Forks one process at a time, with `module` imported. It starts on first use: `aclose` it.
+
+    Such a process has no descriptor but its standard error, and runs no exit handlers.
+    """
+
+    def __init__(self, module: str) -> None:
+        self._module = module
+        self._running: tuple[asyncio.subprocess.Process, socket.socket] | None = None
+
+    async def fork(
+        self,
+        pipes: asyncio.SubprocessProtocol,
+        module: str,
+        plan: Plan,
+        arguments: Sequence[str],
+        variables: Mapping[str, str],
+    ) -> asyncio.SubprocessTransport:
+        """Run the launcher in a new process. The one before must have ended. Raises OSError."""
+        self._running = self._running or await self._start(variables)
+        server, requests = self._running
+        words = [module, json.dumps(plan._replace(parent=server.pid)), *arguments]
+        request = json.dumps([words, variables, plan.write]).encode()
+        process = _Forked(pipes)
+        reader, writer = socket.socketpair()  # uvloop would close a pipe twice
+        try:
+            await asyncio.get_running_loop().connect_read_pipe(lambda: process, reader)
+            socket.send_fds(requests, [request], [writer.fileno()])
+            async with asyncio.timeout(START_S):
+                process.watch(await _started(server), _ended(server))
+        except BaseException:
+            process.close()
+            await self.aclose()
+            raise
+        finally:
+            writer.close()
+        return process
+
+    async def aclose(self) -> None:
+        """End the server. The system then kills a process that it has forked."""
+        if self._running is not None:
+            server, requests = self._running
+            self._running = None
+            tasks.kill_process(server)
+            requests.close()
+            await server.wait()
+
+    async def _start(self, variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, socket.socket]:
+        command = (*PYTHON, fork_server.__file__, str(os.getpid()), self._module)
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        try:
+            with theirs:
+                server = await tasks.start_process(
+                    *command, stdin=theirs.fileno(), stderr=asyncio.subprocess.PIPE, env=variables, cwd="/"
+                )
+        except BaseException:
+            ours.close()
+            raise
+        return server, ours
+
+
+class _Forked(asyncio.SubprocessTransport, asyncio.Protocol):
+    """The transport of a forked process, and the protocol of its standard error."""
+
+    def __init__(self, pipes: asyncio.SubprocessProtocol) -> None:
+        super().__init__()
+        self._pipes = pipes
+        self._stderr: asyncio.BaseTransport | None = None
+        self._status: int | None = None
+
+    def watch(self, pid: int, status: Awaitable[int]) -> None:
+        async def wait() -> None:
+            self._status = await status
+            self._pipes.process_exited()
+
+        self._pid, self._waiting = pid, tasks.begin(wait(), "end of a forked process")
+
+    def get_pid(self) -> int:
+        return self._pid
+
+    def get_returncode(self) -> int | None:
+        return self._status
+
+    def get_pipe_transport(self, fd: int) -> asyncio.BaseTransport | None:
+        return self._stderr if fd == 2 else None
+
+    def close(self) -> None:
+        if self._stderr is not None:
+            self._stderr.close()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._stderr = transport
+        self._pipes.connection_made(self)
+
+    def data_received(self, data: bytes) -> None:
+        self._pipes.pipe_data_received(2, data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._pipes.pipe_connection_lost(2, exc)
+
+
+async def _started(server: asyncio.subprocess.Process) -> int:
+    """The id of the new process. Raises OSError."""
+    assert server.stdout is not None
+    assert server.stderr is not None
+    match (await server.stdout.readline()).split():
+        case [b"started", pid]:
+            return int(pid)
+        case [b"ended", status]:
+            raise OSError(ending(int(status)))
+    lines = LastLines()
+    await lines.read(server.stderr)
+    raise OSError(f"the fork server has ended: {lines.newest() or ending(await server.wait())}")
+
+
+async def _ended(server: asyncio.subprocess.Process) -> int:
+    """The exit status of the process. If the server has died, the system has killed it."""
+    assert server.stdout is not None
+    report = await server.stdout.readline()
+    return int(report.removeprefix(b"ended ")) if report else -signal.SIGKILL
