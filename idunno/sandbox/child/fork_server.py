@@ -33,7 +33,8 @@ def main() -> None:
     for name in (*PRELOADED, module):
         importlib.import_module(name)
     compile("", "", "exec")  # the first call creates the types of the syntax tree
-    _detach(*_serve())
+    request, stderr = _serve()
+    _detach(request, stderr)
     launch()
     os._exit(0)  # the interpreter's teardown would copy most of the server's memory
 

@@ -10,8 +10,9 @@ import json
 import os
 import signal
 import socket
-from collections.abc import Awaitable, Mapping, Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
 
 from idunno.base import tasks
 from idunno.ipc.last_lines import LastLines
@@ -23,6 +24,11 @@ START_S: Final = 120.0
 """Enough to start Python on an overloaded machine."""
 
 
+class _Running(NamedTuple):
+    server: asyncio.subprocess.Process
+    requests: socket.socket
+
+
 class ForkServer:
     """Forks one process at a time, with `module` imported. It starts on first use: `aclose` it.
 
@@ -31,7 +37,7 @@ class ForkServer:
 
     def __init__(self, module: str) -> None:
         self._module = module
-        self._running: tuple[asyncio.subprocess.Process, socket.socket] | None = None
+        self._running: _Running | None = None
 
     async def fork(
         self,
@@ -42,23 +48,22 @@ class ForkServer:
         variables: Mapping[str, str],
     ) -> asyncio.SubprocessTransport:
         """Run the launcher in a new process. The one before must have ended. Raises OSError."""
-        self._running = self._running or await self._start(variables)
+        if self._running is None or self._running.server.returncode is not None:
+            await self.aclose()
+            self._running = await self._start(variables)
         server, requests = self._running
         words = [module, json.dumps(plan._replace(parent=server.pid)), *arguments]
         request = json.dumps([words, variables, plan.write]).encode()
         process = _Forked(pipes)
-        reader, writer = socket.socketpair()  # uvloop would close a pipe twice
         try:
-            await asyncio.get_running_loop().connect_read_pipe(lambda: process, reader)
-            socket.send_fds(requests, [request], [writer.fileno()])
+            with await process.open_stderr() as stderr:
+                socket.send_fds(requests, [request], [stderr.fileno()])
             async with asyncio.timeout(START_S):
-                process.watch(await _started(server), _ended(server))
+                pid = await _started(server)
         except BaseException:
-            process.close()
-            await self.aclose()
+            await self.aclose()  # its report would be taken for that of the next process
             raise
-        finally:
-            writer.close()
+        process.watch(pid, server)
         return process
 
     async def aclose(self) -> None:
@@ -70,7 +75,7 @@ class ForkServer:
             requests.close()
             await server.wait()
 
-    async def _start(self, variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, socket.socket]:
+    async def _start(self, variables: Mapping[str, str]) -> _Running:
         command = (*PYTHON, fork_server.__file__, str(os.getpid()), self._module)
         ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         try:
@@ -81,7 +86,7 @@ class ForkServer:
         except BaseException:
             ours.close()
             raise
-        return server, ours
+        return _Running(server, ours)
 
 
 class _Forked(asyncio.SubprocessTransport, asyncio.Protocol):
@@ -93,12 +98,30 @@ class _Forked(asyncio.SubprocessTransport, asyncio.Protocol):
         self._stderr: asyncio.BaseTransport | None = None
         self._status: int | None = None
 
-    def watch(self, pid: int, status: Awaitable[int]) -> None:
-        async def wait() -> None:
-            self._status = await status
-            self._pipes.process_exited()
+    async def open_stderr(self) -> socket.socket:
+        """Returns the end for the process. The node's end closes after that one."""
+        # uvloop would close a descriptor twice if it were a pipe's, or if the call were cancelled.
+        reader, writer = socket.socketpair()
+        try:
+            await asyncio.shield(asyncio.get_running_loop().connect_read_pipe(lambda: self, reader))
+        except BaseException:
+            writer.close()
+            raise
+        return writer
 
-        self._pid, self._waiting = pid, tasks.begin(wait(), "end of a forked process")
+    def watch(self, pid: int, server: asyncio.subprocess.Process) -> None:
+        self._pid = pid
+        self._report = asyncio.create_task(_ended(server), name="end of a forked process")
+        self._report.add_done_callback(self._on_report)
+
+    def _on_report(self, report: asyncio.Task[int]) -> None:
+        if report.cancelled():  # a loop that ends cancels all tasks, but the Sandbox awaits the exit
+            with suppress(ProcessLookupError):
+                os.killpg(self._pid, signal.SIGKILL)
+            self._status = -signal.SIGKILL
+        else:
+            self._status = report.result()
+        self._pipes.process_exited()
 
     def get_pid(self) -> int:
         return self._pid

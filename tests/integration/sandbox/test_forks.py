@@ -5,6 +5,7 @@ import asyncio
 import json
 import os
 import signal
+import socket
 from contextlib import aclosing
 from pathlib import Path
 
@@ -85,6 +86,15 @@ async def check_channels_and_death(tmp_path):
     assert sandbox.transport.get_returncode() == -signal.SIGKILL
 
 
+async def test_a_process_runs_on_a_node_without_a_sandbox(tmp_path):
+    sandboxes, line = Sandboxes(str(tmp_path / "node"), is_on=False), f"os.mkdir({str(tmp_path / 'made')!r})"
+    async with aclosing(ForkServer("json")) as forks:
+        sandbox = await sandboxes.start("fixture", [line], environment=environment(tmp_path, MAIN), forks=forks)
+        await sandbox.exited()
+        await sandbox.close()
+    assert (tmp_path / "made").exists()
+
+
 async def test_a_server_that_cannot_start_says_why(run):
     async with aclosing(ForkServer("absent")) as forks:
         with pytest.raises(ModelFailed, match="No module named 'absent'"):
@@ -102,3 +112,43 @@ async def test_a_cancelled_start_does_not_answer_for_the_next(run, monkeypatch):
                 await run(forks, "")
         with pytest.raises(ModelFailed, match="exit status 3"):
             await run(forks, "sys.exit(3)")
+
+
+async def test_a_server_that_has_died_between_two_processes_is_replaced(run):
+    async with aclosing(ForkServer("json")) as forks:
+        await run(forks, "")
+        server = forks._running.server
+        server.kill()
+        await server.wait()
+        assert await run(forks, "open('next', 'w').close()") == {"next": ""}
+
+
+async def test_a_process_ends_when_its_loop_cancels_all_tasks(tmp_path):
+    sandboxes, before = Sandboxes(str(tmp_path / "node")), asyncio.all_tasks()
+    async with aclosing(ForkServer("json")) as forks, asyncio.timeout(10):
+        sandbox = await sandboxes.start("fixture", [WAIT], environment=environment(tmp_path, MAIN), forks=forks)
+        for task in asyncio.all_tasks() - before:
+            task.cancel()
+        await sandbox.close()
+    assert not Path(sandbox.own).exists()
+
+
+@pytest.mark.parametrize("loop", [asyncio, uvloop])
+def test_a_cancelled_start_closes_its_sockets_once(run, monkeypatch, loop):
+    """A socket that keeps a closed number would later close another file."""
+    pair = socket.socketpair()
+
+    def cancelling_pair():
+        asyncio.current_task().cancel()
+        return pair
+
+    async def cancel_start():
+        async with aclosing(ForkServer("json")) as forks:
+            await run(forks, "")
+            monkeypatch.setattr(socket, "socketpair", cancelling_pair)
+            with pytest.raises(asyncio.CancelledError):
+                await run(forks, "")
+            monkeypatch.undo()
+
+    loop.run(cancel_start())
+    assert [one.fileno() for one in pair] == [-1, -1]
