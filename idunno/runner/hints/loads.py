@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 from idunno.models.hosted.execution import REPEATED_LOAD, Hint
 from idunno.runner.hints.board import BOARD, TRAFFIC, Board, Traffic, file_in
 from idunno.runner.patching import checking
-from idunno.sandbox.child.after_import import after_import
+from idunno.sandbox.child.after_import import after_import, hidden
 
 OF_ANY_OBJECT: Final = {
     "pickle": "load loads",
@@ -54,8 +54,6 @@ SOURCES_MAX: Final = 4_096
 _SAMPLED_BYTES: Final = 4_096
 _ITEMS_MAX: Final = 16
 _MODEL_METHODS: Final = ("predict", "fit", "forward")
-_HIDDEN_FILE: Final = "<frozen importlib._bootstrap: idunno's watch of loaders>"
-"""`warnings`, `logging` and interface/tracebacks.py skip frames with such a name."""
 
 
 class Place(NamedTuple):
@@ -115,11 +113,6 @@ def watch_loads(folder: str) -> None:
     after_import({module: partial(watch.wrap, names) for module, names in (OF_ANY_OBJECT | OF_MODELS).items()})
 
 
-def _hidden(wrapper: Callable[..., Any]) -> Callable[..., Any]:
-    wrapper.__code__ = wrapper.__code__.replace(co_filename=_HIDDEN_FILE)
-    return wrapper
-
-
 class _Watch(threading.local):
     """Wraps loaders. Each thread has its own attributes."""
 
@@ -144,7 +137,7 @@ class _Watch(threading.local):
         name = f"{module.partition('.src.')[0]}.{path.removesuffix('.__init__')}"
 
         @wraps(loader)
-        @_hidden
+        @hidden
         def watched(*arguments: Any, **keywords: Any) -> Any:
             if not TRAFFIC.open or self._is_loading or checking.is_busy():  # compiling loads boosters too
                 return loader(*arguments, **keywords)
@@ -178,7 +171,7 @@ class _LikeBuiltin:
         update_wrapper(self, function)
         self._function = function
 
-    @_hidden
+    @hidden
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         return self._function(*arguments, **keywords)
 

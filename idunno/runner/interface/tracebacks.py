@@ -15,17 +15,30 @@ from idunno.runner.interface.network_errors import network_hint
 BURST: Final = 10
 KINDS_MAX: Final = 20
 WINDOW_S: Final = 10.0
-_OWN_FRAMES: Final = (os.path.dirname(idunno.__file__) + os.sep, "<frozen importlib", importlib.__file__)
+_OWN_FOLDER: Final = os.path.dirname(idunno.__file__) + os.sep
+_LEFT_OUT: Final = (_OWN_FOLDER, "<frozen importlib", importlib.__file__)
+_STANDARD_LIBRARY: Final = (os.path.dirname(traceback.__file__) + os.sep, "<frozen ")
 
 
 def print_traceback(error: BaseException) -> None:
-    """From the last of idunno's frames on, unless idunno has raised the error itself."""
+    """Without idunno's frames, unless idunno has raised the error itself."""
     shown = traceback.TracebackException.from_exception(error)
-    last = max((at for at, frame in enumerate(shown.stack) if frame.filename.startswith(_OWN_FRAMES[0])), default=-1)
-    shown.stack[:] = [one for one in shown.stack[last + 1 :] if not one.filename.startswith(_OWN_FRAMES)] or shown.stack
+    if shown.stack and not shown.stack[-1].filename.startswith(_OWN_FOLDER):
+        shown.stack[:] = _frames_of_model(shown.stack) or shown.stack
     sys.stderr.write("".join(shown.format()))
     if hint := network_hint(error):
         sys.stderr.write(f"idunno: {hint}\n")
+
+
+def _frames_of_model(stack: traceback.StackSummary) -> list[traceback.FrameSummary]:
+    """Those from idunno's call of the model on. Its later frames are wrappers of libraries."""
+    start = 0
+    for at, frame in enumerate(stack):
+        if frame.filename.startswith(_OWN_FOLDER):
+            start = at + 1
+        elif not frame.filename.startswith(_STANDARD_LIBRARY):
+            break
+    return [frame for frame in stack[start:] if not frame.filename.startswith(_LEFT_OUT)]
 
 
 def _kind_of(error: BaseException) -> object:

@@ -17,6 +17,7 @@ Patch: TypeAlias = "Callable[[Any], None]"
 Patches: TypeAlias = "Mapping[str, Patch]"
 """By the names of modules. "a.*" stands for the top-level package a, and all its modules."""
 
+_HIDDEN_FILE: Final = "<frozen importlib._bootstrap: a wrapper of idunno's>"
 _patches: Final[dict[str, list[Patch]]] = {}
 
 
@@ -29,6 +30,12 @@ def after_import(patches: Patches) -> None:
             _patches[name].append(patch)
         for module in _imported(name):
             patch(module)
+
+
+def hidden(wrapper: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a function a file name that `warnings` and `logging` skip to find a caller."""
+    wrapper.__code__ = wrapper.__code__.replace(co_filename=_HIDDEN_FILE)
+    return wrapper
 
 
 def _imported(name: str) -> list[ModuleType]:
@@ -53,6 +60,7 @@ class _Finder:
 
 
 class _Loader(SourceFileLoader):
+    @hidden
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         for patch in _patches_of(self.name):
