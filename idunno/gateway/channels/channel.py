@@ -305,6 +305,7 @@ class LocalChannel(Channel):
         for _ in range(len(self.web.in_flight) + 1):
             if self.fileno() < 0 or not self._read():
                 break
+        self.web.on_gathered()
 
     def _read(self) -> bool:
         """Returns whether there was a packet."""

@@ -21,6 +21,7 @@ SATURATED_S: Final = 0.07
 """With this much CPU time in a report, its requests wait for the CPU."""
 GATHER_MIN_S: Final = 0.002
 GATHER_MAX_S: Final = 0.008
+GATHER_PAUSE_S: Final = 0.5
 BYTES_MAX: Final = 8 * BODY_BYTES_MAX
 """Of the bodies in flight. Nobody else counts those whose clients have gone."""
 
@@ -35,7 +36,7 @@ class WebSteps:
         self.in_flight: dict[int, InferenceRequest] = {}
         self.open = 0  # requests and background tasks, as the process last reported
         self._waiting = self._bytes = 0  # of the steps whose response has not begun
-        self._heard_at = 0.0
+        self._heard_at = self._gathers_from = 0.0
         self._request_s = 0.0  # the CPU time of a request, while the process is saturated
         self._most_waiting = 0  # since the last report
 
@@ -51,10 +52,16 @@ class WebSteps:
     def gather_s(self) -> float:
         """How long responses may lie unread, while the process works off half of its backlog.
         Waking for each costs more CPU time, which the app then lacks."""
-        if self.tunnels.receivers:
+        if self.tunnels.receivers or self._heard_at < self._gathers_from:
             return 0.0
         seconds = self._request_s * ((self._waiting - 1) // 2)
         return min(seconds, GATHER_MAX_S) if seconds >= GATHER_MIN_S and self._request_s < GATHER_MAX_S else 0.0
+
+    def on_gathered(self) -> None:
+        """Stop gathering for a while if it has left the process without work. An app with threads
+        may finish its whole backlog at once."""
+        if not self._waiting:
+            self._gathers_from = self._heard_at + GATHER_PAUSE_S
 
     def send(self, step: InferenceRequest, trip: RoundTrip) -> None:
         """Raises Exhausted, but only for an opening."""
