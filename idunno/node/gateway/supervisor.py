@@ -60,6 +60,7 @@ from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, Pair, close_all, pair
 from idunno.ipc.spawn import Spawn
 from idunno.node.gateway.app_addresses import assigned_hosts
+from idunno.node.gateway.core_pins import CorePins
 from idunno.node.gateway.core_waits import CoreWaits
 from idunno.node.gateway.predictions import CHECK_S, SILENT_S, GatewayRpcs
 from idunno.node.gateway.routes import GatewayRoutes
@@ -117,7 +118,7 @@ class GatewaySupervisor:
         self._listen = Listen(name, [])
         self._relay, self._user_calls = relay, user_calls
         self._get_invitation, self._on_demand = get_invitation, on_demand
-        self._core_waits = CoreWaits(channels)
+        self._core_waits, self._core_pins = CoreWaits(channels), CorePins(channels)
         self._gateway_routes = GatewayRoutes(machine, channels, store, self.route_changed)
         self._keys_due = user_calls is not None  # the gateway lacks the current keys
         self._packets: Packets | None = None
@@ -491,7 +492,9 @@ class GatewaySupervisor:
             case GetInvitation(node=node) if self._get_invitation is not None:
                 self._tasks.begin(self._introduce(self._get_invitation, node), "invitation")
             case Demands(demands=demands) if self._on_demand is not None:
-                self._on_demand(self._core_waits.added_to(demands))
+                demands = self._core_waits.added_to(demands)
+                self._core_pins.follow(demands)
+                self._on_demand(demands)
             case Connect() as who if self._user_calls is not None and packet.descriptors:
                 connection = socket.socket(fileno=os.dup(packet.descriptors[0]))
                 self._tasks.begin(self._user_calls.serve(connection, who), "connection of a user")
