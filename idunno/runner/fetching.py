@@ -20,6 +20,7 @@ import msgspec
 
 from idunno.base import text
 from idunno.base.errors import IdunnoError
+from idunno.base.garbage import thread_frames
 from idunno.features.refusals.runner.hooks import watch_refusals
 from idunno.formats.detection import kind_of_name
 from idunno.ipc.control import WORKING_FOLDER, Answer
@@ -119,7 +120,7 @@ def _run(code: str) -> None:
 
 def _is_downloading() -> bool:
     """A thread may wait for a slow server, or still import the library that will download."""
-    stacks = sys._current_frames()
+    stacks = thread_frames()
     del stacks[threading.get_ident()]
     for innermost in stacks.values():
         frames = [frame for frame, _ in traceback.walk_stack(innermost)]

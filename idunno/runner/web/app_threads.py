@@ -9,11 +9,12 @@ from __future__ import annotations
 import concurrent.futures.thread
 import math
 import queue
-import sys
 import threading
 import traceback
 from types import FrameType
 from typing import Final
+
+from idunno.base.garbage import thread_frames
 
 PERMANENT_S: Final = 900.0
 """A thread that has worked for so long is unlikely to end within a drain."""
@@ -38,7 +39,7 @@ class AppThreads:
         return were_busy or self._were_busy
 
     def _working(self) -> set[threading.Thread]:
-        frames = sys._current_frames()
+        frames = thread_frames()
         others = (one for one in threading.enumerate() if one is not threading.main_thread())
         return {one for one in others if one.ident in frames and self._is_at_work(frames[one.ident])}
 

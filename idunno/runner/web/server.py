@@ -25,6 +25,7 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed
+from idunno.base.garbage import thread_frames
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
 from idunno.ipc.inference import (
@@ -275,6 +276,6 @@ def _stacks(task: asyncio.Task[None]) -> str:
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
         frames.append((frame, frame.f_lineno))
         awaited = awaited.cr_await
-    threads = {"".join(traceback.format_stack(frame)) for frame in sys._current_frames().values()}
+    threads = {"".join(traceback.format_stack(frame)) for frame in thread_frames().values()}
     own = [f"A thread of the app was here:\n{one}" for one in sorted(threads) if f'File "{os.getcwd()}/' in one]
     return "".join(["It was here:\n", *traceback.StackSummary.extract(frames).format(), *own])
