@@ -86,10 +86,20 @@ def task_queries(queries: int, cost: Cost, capacity: Capacity, row_bytes: int = 
     work_us = queries * cost.query_us
     tasks = math.ceil(queries / best_queries(cost, is_alone=capacity.is_alone, row_bytes=row_bytes))
     tasks = max(tasks, min(capacity.workers, work_us // max(SHARE_US, cost.call_us)))
+    tasks += _to_fill_last_round(tasks, work_us, cost, capacity)
     if capacity.shortest_us > CHEAP_US:
         fewest = math.ceil(max(queries / QUERIES_MAX, queries * row_bytes / LONG_BYTES_MAX))
         tasks = min(tasks, max(fewest, _tasks_max(work_us, capacity)))
     return max(1, math.ceil(queries / max(1, tasks)))
+
+
+def _to_fill_last_round(tasks: int, work_us: int, cost: Cost, capacity: Capacity) -> int:
+    """The further tasks with which slots that begin together also end together."""
+    begin_together = capacity.workers and capacity.is_alone and not capacity.has_backlog
+    if not begin_together or not 0 < capacity.slots < tasks:
+        return 0
+    further = -tasks % capacity.slots
+    return further if further * cost.call_us * ALONE_CALL_RATIO <= work_us else 0
 
 
 def _tasks_max(work_us: int, capacity: Capacity) -> int:

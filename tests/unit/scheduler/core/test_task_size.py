@@ -68,3 +68,13 @@ def test_rows_that_keep_getting_slower_do_not_bring_back_tasks_that_would_time_o
 @pytest.mark.parametrize(("is_alone", "row_bytes", "rows"), [(True, 4_000, 100), (True, 40, 50), (False, 4_000, 50)])
 def test_a_lone_job_with_large_outputs_gets_longer_tasks(is_alone, row_bytes, rows):
     assert task_queries(2_000, Cost(5_000), cluster(1, 2)._replace(is_alone=is_alone), row_bytes) == rows
+
+
+def test_a_lone_job_gives_each_slot_equally_many_tasks():
+    alone = Capacity(workers=1, slots=2, is_alone=True)
+    assert task_queries(300_000, Cost(3), alone) == 50_000
+    assert task_queries(300_000, Cost(3), alone._replace(has_backlog=True)) == 60_000
+
+
+def test_no_costly_call_is_added_for_that():
+    assert task_queries(300, Cost(40_000, 1_000_000), Capacity(workers=1, slots=2, is_alone=True)) == 100
