@@ -86,7 +86,7 @@ from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import import_object, kind
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, takes_frame
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.rejections import is_oom
@@ -101,6 +101,7 @@ from idunno.runner.interface.network_errors import network_hint
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import WebApp
 from idunno.runner.jobs import threads
+from idunno.runner.jobs.late_imports import import_for_tables
 from idunno.runner.jobs.planning import plan_job, survey
 from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
@@ -305,6 +306,8 @@ class ModelRunner:
                 self.health_path = HealthPath(self.web, request.health, request.hosts)
                 self.health_path.await_ready(_ready_s(model.signature, time.monotonic() - asked_s))
             self.on_web_app(self.web)
+        else:
+            import_for_tables(takes_frame=takes_frame(model.signature))
         return Loaded(
             summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))), device
         )

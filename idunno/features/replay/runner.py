@@ -14,6 +14,7 @@ import math
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -76,6 +77,25 @@ def _digest(outputs: Mapping[str, Any], signature: Signature) -> Digest:
 # -- recording -------------------------------------------------------------------------------------
 
 
+class _Rows:
+    """The rows of a batch that are chosen for records."""
+
+    def __init__(self, group: Group, places: Sequence[int]) -> None:
+        self.group, self._places = group, places
+
+    def file(self, signature: Signature, places: list[int]) -> tuple[bytes, bool]:
+        """Some of them as an input file, and whether it holds them exactly."""
+        if len(places) < len(self._places) and self._table is not None:
+            return _arrow_file(self._table.take([self._places.index(place) for place in places])), True
+        return _file(signature, self.group, places)
+
+    @cached_property
+    def _table(self) -> Any:
+        """Those of a DataFrame are converted at once, which takes hardly longer than for one."""
+        rows = next(iter(self.group.rows.values()))
+        return _typed_table(rows[self._places]) if isinstance(rows, Frame) else None
+
+
 class Recorder:
     def __init__(self, page: ReplayPage, now_s: Callable[[], float]) -> None:
         self._page, self._now_s = page, now_s
@@ -89,18 +109,19 @@ class Recorder:
         self._next_s = max(self._next_s, now_s - BURST + 1)
         count, policy = group.count, context.policy
         if policy.whole and not policy.is_batched:
-            is_recorded = self._record(context, group, range(count), outputs, whole=True)
+            is_recorded = self._record(context, _Rows(group, range(count)), range(count), outputs, whole=True)
             if is_recorded or policy.is_decided:  # undecided rows may well be independent
                 return
         wanted = min(count, int(now_s - self._next_s) + 1)
         places, step = [i * count // wanted for i in range(wanted)], 1
+        rows = _Rows(group, places)
         while places and now_s >= self._next_s:
             piece, places, before_s = places[:step], places[step:], self._next_s
-            self._record(context, group, piece, outputs, whole=False)
+            self._record(context, rows, piece, outputs, whole=False)
             step = PIECE_ROWS if self._next_s - before_s < PIECE_ROWS + len(piece) else 1
 
     def _record(
-        self, context: CallContext, group: Group, places: Sequence[int], outputs: Outputs, *, whole: bool
+        self, context: CallContext, chosen: _Rows, places: Sequence[int], outputs: Outputs, *, whole: bool
     ) -> bool:
         """Returns False if the rows cannot be recorded."""
         signature, began_s, rows, content = context.signature, self._now_s(), 0, b""
@@ -109,11 +130,11 @@ class Recorder:
             answered = {place: found for place in places if (found := outputs(place))}
             if len(answered) < (len(places) if whole else 1):
                 return True
-            file, is_exact = _file(signature, group, list(answered))
+            file, is_exact = chosen.file(signature, list(answered))
             digests = [_digest(found, signature) if is_exact else None for found in answered.values()]
             names = list(output_cells(next(iter(answered.values())), signature.labels))
             call = msgspec.msgpack.encode(
-                _Call(file, dict(context.params), digests, whole, names, origin_of(group.shared))
+                _Call(file, dict(context.params), digests, whole, names, origin_of(chosen.group.shared))
             )
             _check_size(len(call))
             rows, content = len(digests), call
@@ -137,7 +158,8 @@ def _file(signature: Signature, group: Group, places: list[int]) -> tuple[bytes,
     if takes_raw(signature):
         picked = group.rows[specs[0].name][places]
         if isinstance(picked, Frame):
-            return _typed_table(picked) or _table(picked.records()), True
+            typed = _typed_table(picked)
+            return _table(picked.records()) if typed is None else _arrow_file(typed), True
         if specs[0].type != BYTES:
             return _table(picked.tolist()), True
         files = [_as_file(value) for value in picked]
@@ -188,21 +210,21 @@ def _table(rows: list[Any]) -> bytes:
         return _arrow_file(pyarrow.Table.from_pylist(rows))
 
 
-def _typed_table(frame: Frame) -> bytes:
-    """With the types of the whole input, which a few rows may not show. Empty if Arrow would change
+def _typed_table(frame: Frame) -> Any:
+    """With the types of the whole input, which a few rows may not show. None if Arrow would change
     the cells."""
     import pyarrow
 
     try:
         table = pyarrow.Table.from_pandas(frame.to_pandas(), preserve_index=False)
     except (pyarrow.ArrowException, OverflowError):  # a column has cells of several types
-        return b""
+        return None
     if table.column_names != list(frame.columns) or any(map(pyarrow.types.is_nested, table.schema.types)):
-        return b""
+        return None
     for at, field in enumerate(table.schema):
         if pyarrow.types.is_null(field.type):  # a text column whose cells are all missing
             table = table.set_column(at, field.name, table.column(at).cast(pyarrow.string()))
-    return _arrow_file(table)
+    return table
 
 
 def _arrow_file(table: Any) -> bytes:

@@ -168,3 +168,10 @@ def test_a_renamed_output_differs_and_an_added_one_does_not(recorded, replayed):
     Process(old.child.model(), old.child.observer)([{"a": 1}])
     assert replayed(returning("{'high': 'yes'}")) == {"rows": 1, "outputs": 1}
     assert replayed(returning("{'hi': 'yes', 'score': 0.5}")) == {"rows": 1}
+
+
+@pytest.mark.parametrize("odd", [None, 7])
+def test_each_record_of_a_large_frame_has_the_rows_of_its_outputs(recorded, replayed, odd):
+    code = function("pd.DataFrame", "return batch.a * 2.0")
+    recorded(code, "batch = true")([{"a": a, "name": odd if a == 500 else "x"} for a in range(1000)])
+    assert replayed(code, "batch = true") == {"rows": BURST}
