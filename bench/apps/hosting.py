@@ -4,7 +4,7 @@
 
 Flask is compared with gunicorn, if that is installed. Each of its workers has one thread, and keeps
 connections open. Each case first runs until autoscaling has settled. The measured route is the
-declared one, so its rows are sampled.
+declared one, so its rows are sampled. The peer's workers get equal shares of the connections.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from bench.support.online_load import HttpCluster, Target, family, in_turn, median
+from bench.support.online_load import HttpCluster, Target, Workers, family, in_turn, median
 
 CORES = len(os.sched_getaffinity(0))
 BODY = b'{"tenure": 5, "charges": 70.5, "contract": "monthly"}'
@@ -87,20 +87,30 @@ class Server(Target):
         return seconds
 
 
-@contextmanager
-def own_server(folder: str, app: str, port: int, module: str = "main") -> Iterator[tuple[str, int]]:
-    """Its name and process."""
+def server_of(app: str) -> str:
+    return "gunicorn" if app == "wsgi" and find_spec("gunicorn") else "uvicorn"
+
+
+def own_command(module: str, app: str, port: int) -> list[str]:
     words = f"uvicorn --port {port} --loop uvloop --http httptools --no-access-log"
-    if app == "wsgi" and find_spec("gunicorn"):
+    if server_of(app) == "gunicorn":
         words = f"gunicorn --bind 127.0.0.1:{port} --worker-class gthread"
     elif app == "wsgi":
         words += " --interface wsgi"
-    command = [sys.executable, "-m", *words.split(), "--workers", str(CORES), "--log-level", "error"]
-    with subprocess.Popen([*command, f"{module}:{app}"], cwd=folder) as server:
-        try:
-            yield command[2], server.pid
-        finally:
-            server.terminate()
+    return [sys.executable, "-m", *words.split(), "--log-level", "error", f"{module}:{app}"]
+
+
+@contextmanager
+def own_workers(folder: str, module: str, app: str, first_port: int, path: str, body: bytes) -> Iterator[Workers]:
+    """The app's own server, once for each core."""
+    with ExitStack() as stack:
+        servers = []
+        for port in range(first_port, first_port + CORES):
+            command = own_command(module, app, port)
+            server = stack.enter_context(subprocess.Popen(command, cwd=folder, start_new_session=True))
+            stack.callback(server.terminate)
+            servers.append(Server(f"http://127.0.0.1:{port}{path}", server.pid, body))
+        yield Workers(servers)
 
 
 def resident_mb(process: int) -> float:
@@ -156,9 +166,9 @@ def main() -> None:
         print("| --- " * 7 + "|")
         for title, app, route, targets in (case for case in CASES if args.only in case[0]):
             cluster.command("deploy", route[1:], folder, "--web", f"main:{app}", "--route", route)
-            with own_server(folder, app, args.port + 2) as (server, process):
+            with own_workers(folder, "main", app, args.port + 2, route, BODY) as theirs:
                 ours = Server(base + route + route, cluster.pid("n1"), BODY)
-                theirs = Server(f"http://127.0.0.1:{args.port + 2}{route}", process, BODY)
+                server = server_of(app)
                 for connections, target in targets.items():
                     ours.burst(connections, SETTLE_S if connections > 1 else 2)
                     theirs.burst(connections)

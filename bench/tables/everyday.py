@@ -38,7 +38,7 @@ from typing import NamedTuple
 import numpy as np
 import polars as pl
 
-from bench.apps.hosting import SETTLE_S, Server, own_server
+from bench.apps.hosting import SETTLE_S, Server, own_workers
 from bench.support.online_load import HttpCluster, in_turn, median
 from bench.tables.jobs import check, seconds, write_input
 from bench.tables.online import CHECKED_ROWS, WARM_UP_S
@@ -133,9 +133,8 @@ class Contest:
 
     def requests(self, ours: Server, cases: list[str]) -> Iterator[Result]:
         os.environ["MODEL"], port = str(self.model), self.options.port + 2
-        with own_server(str(PEERS), "app", port, "with_fastapi") as (_, process):
-            theirs = Server(f"http://127.0.0.1:{port}/models/{self.name}", process, self.body)
-            theirs.burst(16, 2)  # until all its workers have started
+        with own_workers(str(PEERS), "with_fastapi", "app", port, f"/models/{self.name}", self.body) as theirs:
+            theirs.burst(16)  # warms up
             for case in cases:
                 ours.burst(CONNECTIONS[case], SETTLE_S if case == "web" else WARM_UP_S)
                 bursts = in_turn([ours, theirs], CONNECTIONS[case], self.options.rounds, self.options.seconds)
@@ -171,7 +170,7 @@ def main() -> None:
     parser.add_argument("--no-accelerate", dest="accelerate", action="store_false")
     parser.add_argument("--rows", type=int, default=300_000, help="of the table, unless --trained has one")
     parser.add_argument("--no-install", action="store_true", help="models use this environment's packages")
-    parser.add_argument("--port", type=int, default=27_600, help="the first of three")
+    parser.add_argument("--port", type=int, default=27_600, help="the first of two, and one more for each core")
     options = parser.parse_args()
     ratios = defaultdict(list)
     with HttpCluster(1, options.port) as cluster:
