@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from idunno.models.hosted.web import WEB
@@ -21,20 +22,34 @@ from idunno.worker.hosting.channels import ProcessChannel
 log = logging.getLogger("idunno.node")
 
 SATURATED: Final = 0.7
-"""The share of the time that the processes are busy."""
+"""The share of the time that the processes compute or wait for a core."""
 RELEASE_S: Final = 10.0
-"""After the last report that showed this. Load comes in bursts, and each would begin unpinned."""
+"""How long pins outlast the load. It comes in bursts, and each would otherwise begin unpinned."""
 
 
 def set_affinity(pid: int, cores: Collection[int]) -> None:
-    """Restrict all threads of a process to these cores."""
+    """Restrict all threads of a process to these cores. If it was pinned, the same goes for the
+    children that have inherited the pin. An app has children only without the sandbox."""
     try:
+        before = os.sched_getaffinity(pid)
         for _ in range(2):  # a thread that starts meanwhile may inherit the old ones
             for thread in os.listdir(f"/proc/{pid}/task"):
                 with suppress(ProcessLookupError):  # it has just ended
                     os.sched_setaffinity(int(thread), cores)
+        if len(before) == 1:
+            for child in _children_on(before, pid):
+                set_affinity(child, cores)
     except OSError as error:
         log.info("CPU affinity not set", extra={"pid": pid, "error": error.strerror})
+
+
+def _children_on(cores: set[int], pid: int) -> Iterator[int]:
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):  # it has just ended, or the kernel lists no children
+            for child in map(int, (thread / "children").read_bytes().split()):
+                with suppress(ProcessLookupError):
+                    if os.sched_getaffinity(child) == cores:
+                        yield child
 
 
 class CorePins:

@@ -68,3 +68,13 @@ def test_all_threads_of_a_process_are_pinned():
         process.stdout.readline()
         set_affinity(process.pid, core)
         assert [os.sched_getaffinity(int(one)) for one in os.listdir(f"/proc/{process.pid}/task")] == [core, core]
+
+
+def test_a_child_that_has_inherited_the_pin_is_released_too():
+    cores, script = os.sched_getaffinity(0), "read _; sh -c 'echo $$; read _'; true"
+    with subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as app:
+        set_affinity(app.pid, {max(cores)})
+        app.stdin.write(b"\n")
+        child = int(app.stdout.readline())
+        set_affinity(app.pid, cores)
+        assert os.sched_getaffinity(child) == cores
