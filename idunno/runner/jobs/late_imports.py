@@ -11,7 +11,7 @@ def import_for_tables(*, takes_frame: bool) -> None:
     """Only parts of the libraries that the model has imported, so that little memory is added."""
     if (pandas := sys.modules.get("pandas")) is None:
         return
-    with suppress(ImportError):  # a job that needs the module reports it
+    with suppress(Exception):  # the model may work without these; a job that needs them reports the error
         if "pyarrow" in sys.modules:
             import_module("pyarrow.parquet")
             import_module("pyarrow.pandas_compat")
