@@ -21,8 +21,9 @@ from idunno.worker.hosting.channels import ProcessChannel
 
 log = logging.getLogger("idunno.node")
 
-SATURATED: Final = 0.7
-"""The share of the time that the processes compute or wait for a core."""
+SATURATED: Final = 0.5
+"""The share of the cores' time that the processes get. Waiting for a core does not count, since
+pinning itself makes threads wait."""
 RELEASE_S: Final = 10.0
 """How long pins outlast the load. It comes in bursts, and each would otherwise begin unpinned."""
 

@@ -492,9 +492,8 @@ class GatewaySupervisor:
             case GetInvitation(node=node) if self._get_invitation is not None:
                 self._tasks.begin(self._introduce(self._get_invitation, node), "invitation")
             case Demands(demands=demands) if self._on_demand is not None:
-                demands = self._core_waits.added_to(demands)
                 self._core_pins.follow(demands)
-                self._on_demand(demands)
+                self._on_demand(self._core_waits.added_to(demands))
             case Connect() as who if self._user_calls is not None and packet.descriptors:
                 connection = socket.socket(fileno=os.dup(packet.descriptors[0]))
                 self._tasks.begin(self._user_calls.serve(connection, who), "connection of a user")
