@@ -1,6 +1,6 @@
 """One row to many kinds of table models, against the same model with `accelerate = false`.
 
-    python -m bench tables one_row [--only WORD ...] [--seconds 0.6] [--pairs 3] [--rows 1]
+    python -m bench tables one_row [--only WORD ...] [--seconds 0.6] [--pairs 4] [--rows 1]
                                    [--cpu | --node PORT]
 
 The models are chosen to be hard on acceleration: tiny, wide, not compiled, loaded or fitted again
@@ -299,7 +299,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", default=[""], metavar="WORD", help="the models with one in their name")
     parser.add_argument("--seconds", type=float, default=0.6, help="of each pair's turns")
-    parser.add_argument("--pairs", type=int, default=3)
+    parser.add_argument("--pairs", type=int, default=4, help="an even number, so that each side starts first as often")
     parser.add_argument("--rows", type=int, default=1, help="in each request")
     parser.add_argument("--cpu", action="store_true")
     parser.add_argument("--node", type=int, metavar="PORT", help="the first of two")
