@@ -18,17 +18,21 @@ LAST_CHUNK_RATIO: Final = 1.5
 would end with a call of a few rows."""
 RECENT_S: Final = 10.0
 """More requests are expected for this long after a request."""
+LONE_S: Final = 1.0
+"""The same after one that follows no other, as when a user tries the model before a job. Short
+chunks can cost a pipeline a third of its speed."""
 
 
 class TimeSlicer:
     """Times are from one monotonic clock."""
 
     def __init__(self) -> None:
-        self._last_request_s = -math.inf
+        self._last_request_s = self._short_until_s = -math.inf
         self._due_s = -math.inf
 
     def on_request(self, now_s: float) -> None:
-        self._last_request_s = now_s
+        is_lone = now_s - self._last_request_s >= RECENT_S
+        self._last_request_s, self._short_until_s = now_s, now_s + (LONE_S if is_lone else RECENT_S)
 
     def on_chunk(self, took_s: float, now_s: float) -> None:
         self._due_s = now_s + REQUEST_RATIO * took_s
@@ -38,4 +42,4 @@ class TimeSlicer:
         return now_s >= self._due_s
 
     def chunk_s(self, now_s: float) -> float:
-        return SHORT_CHUNK_S if now_s - self._last_request_s < RECENT_S else CHUNK_S
+        return SHORT_CHUNK_S if now_s < self._short_until_s else CHUNK_S

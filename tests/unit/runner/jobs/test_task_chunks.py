@@ -9,7 +9,7 @@ import pytest
 
 from idunno.ipc.chunk_size import TaskChunkSize
 from idunno.ipc.control import Count, Run
-from idunno.runner.jobs.time_slicer import CHUNK_S
+from idunno.runner.jobs.time_slicer import CHUNK_S, SHORT_CHUNK_S, TimeSlicer
 from tests.support.python_models import serve  # noqa: F401
 
 SIZES = "def predict(batch):\n    return [len(batch)] * len(batch)\n"
@@ -39,3 +39,11 @@ def test_rows_of_an_array_leave_the_resident_memory(run, tmp_path):
     run(1_000)  # 32 MB
     mapping = Path("/proc/self/smaps").read_text().partition(str(tmp_path / "rows.npy"))[2]
     assert int(re.search(r"Rss: *(\d+) kB", mapping)[1]) < 8_000
+
+
+@pytest.mark.parametrize(("requests", "short_until_s"), [([0], 1), ([0, 5], 15), ([0, 5, 30], 31)])
+def test_chunks_stay_short_for_longer_if_requests_recur(requests, short_until_s):
+    slicer = TimeSlicer()
+    for now_s in requests:
+        slicer.on_request(now_s)
+    assert [slicer.chunk_s(short_until_s + offset) for offset in (-0.1, 0.1)] == [SHORT_CHUNK_S, CHUNK_S]
