@@ -384,7 +384,7 @@ class Agent:
             await abandon(call, news)
 
     def _on_slot_freed(self) -> None:
-        if self._offer.is_outdated(accepts_tasks=self._accepts_tasks):
+        if not self._poll_again.is_set() and self._offer.is_outdated(accepts_tasks=self._accepts_tasks):
             self._poll_again.set()
 
     def _back_off(self) -> None:

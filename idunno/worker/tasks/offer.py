@@ -52,12 +52,17 @@ class Offer:
         """`free` and `full_models` of a poll that was sent now."""
         if not accepts_tasks:
             return 0, None
-        if not self._threads:  # else each model can use all slots
+        self._count_usable_slots()
+        unfinished, held = self._unfinished(), len(self._tasks)
+        free = self._prefetch.free([task.state.cost_us for task in unfinished], held)
+        splits = [task.lease.model for task in unfinished if task.lease.is_dataset]
+        return free, self._prefetch.full_models(Counter(splits), held) if splits else None
+
+    def _count_usable_slots(self) -> None:
+        """With fixed threads, each model can use all of them."""
+        if not self._threads:
             hosts = (self._hosts.get(key) for key in {key for task in self._tasks for key in task.models})
             self._prefetch.slots = max(1, min(self._slots, sum(host.processes_max for host in hosts if host)))
-        splits = Counter(task.lease.model for task in self._unfinished() if task.lease.is_dataset)
-        held = len(self._tasks)
-        return self._prefetch.free(self._unfinished_us(), held), self._prefetch.full_models(splits, held)
 
     def _unfinished(self) -> list[Task]:
         return [task for task in self._tasks if task.state.needs_slot]
