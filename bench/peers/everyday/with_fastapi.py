@@ -3,7 +3,7 @@
 import os
 import warnings
 
-os.environ["OMP_NUM_THREADS"] = "1"
+os.environ.update(OMP_NUM_THREADS="1", LOKY_MAX_CPU_COUNT="1")  # LightGBM follows only the second
 import orjson
 import pandas as pd
 from fastapi import FastAPI, Request, Response

@@ -4,7 +4,7 @@ import multiprocessing
 import os
 import sys
 
-os.environ["OMP_NUM_THREADS"] = "1"
+os.environ.update(OMP_NUM_THREADS="1", LOKY_MAX_CPU_COUNT="1")  # LightGBM follows only the second
 import numpy as np
 import pandas as pd
 from scorer import scorer
