@@ -59,7 +59,7 @@ class Offer:
         return free, self._prefetch.full_models(Counter(splits), held) if splits else None
 
     def _count_usable_slots(self) -> None:
-        """With fixed threads, each model can use all of them."""
+        """With fixed threads, each model can use all slots."""
         if not self._threads:
             hosts = (self._hosts.get(key) for key in {key for task in self._tasks for key in task.models})
             self._prefetch.slots = max(1, min(self._slots, sum(host.processes_max for host in hosts if host)))
