@@ -36,7 +36,9 @@ def explained(path, rows):
     values = []
     for plain, output in zip(model.predict(rows), model.predict(rows, ON), strict=True):
         parts, bases = output.pop("contributions"), output.pop("base_value")
-        assert output in (plain, {"output": plain})
+        fields = plain if isinstance(plain, dict) else {"output": plain}
+        # Batch sizes follow the clock, and BLAS's last bit depends on them.
+        assert output == {name: pytest.approx(value, rel=1e-12) for name, value in fields.items()}
         if not isinstance(bases, dict):
             parts, bases = {"": parts}, {"": bases}
         values.append([[*parts[name].values(), base] for name, base in bases.items()])
