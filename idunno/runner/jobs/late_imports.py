@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 from importlib import import_module
 
 
@@ -11,9 +10,11 @@ def import_for_tables(*, takes_frame: bool) -> None:
     """Only parts of the libraries that the model has imported, so that little memory is added."""
     if (pandas := sys.modules.get("pandas")) is None:
         return
-    with suppress(Exception):  # the model may work without these; a job that needs them reports the error
+    try:
         if "pyarrow" in sys.modules:
             import_module("pyarrow.parquet")
             import_module("pyarrow.pandas_compat")
         if takes_frame and (narwhals := sys.modules.get("narwhals.stable.v2")) is not None:
             narwhals.from_native(pandas.DataFrame())  # as scikit-learn does with each DataFrame
+    except Exception as error:  # noqa: BLE001 - the model may work without these
+        sys.stderr.write(f"idunno could not preload the table libraries, so jobs may fail: {error!r}\n")
