@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -34,7 +34,11 @@ def part(files: MemoryFiles, content: bytes, path: str = "input") -> Part:
 
 
 def on_disk(folder: Path) -> dict[str, bytes]:
-    return {p.relative_to(folder).as_posix(): p.read_bytes() for p in (folder / "cache").rglob("*") if p.is_file()}
+    found = {}
+    for path in filter(Path.is_file, (folder / "cache").rglob("*")):
+        with suppress(FileNotFoundError):  # the cache's thread has just removed it
+            found[path.relative_to(folder).as_posix()] = path.read_bytes()
+    return found
 
 
 async def test_many_who_want_the_same_share_one_fetch(tmp_path: Path) -> None:
