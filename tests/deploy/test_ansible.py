@@ -34,7 +34,8 @@ PIP_ARGS = ["--no-index", "--find-links=/srv/wheels"]
 TOKEN = re.compile(r"idunno-[a-z2-7]{100}")
 SECRET = "hush \"$HOME\" \\ 100% 'é'"
 RUN_S = 1500
-PREVIOUS, PREVIOUS_COMMIT = "0.5.0", "d084fe5d"
+PREVIOUS, PREVIOUS_COMMIT = "0.6.0", "d97b52fd"
+PREVIOUS_MACHINE_VERSION = 9
 
 
 def build_wheel(source, folder):
@@ -303,5 +304,6 @@ def test_a_cluster_of_the_previous_release_is_taken_over_and_can_go_back_until_i
             site.play(idunno_finalize=True)
         versions = first.idunno("upgrade", "--check")
         assert versions["version"] == versions["next"]
-        with site.restarting(""):
-            assert "state machine version" in site.play(fails=True, idunno_wheel=str(previous))
+        if versions["version"] > PREVIOUS_MACHINE_VERSION:
+            with site.restarting(""):
+                assert "state machine version" in site.play(fails=True, idunno_wheel=str(previous))

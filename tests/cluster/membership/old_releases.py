@@ -15,7 +15,7 @@ from idunno.base.errors import IdunnoError
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import TOP, Cluster, until
 
-PREVIOUS, PREVIOUS_COMMIT = "0.5.0", "d084fe5d0305b8439bd72b9f95eb5ee103095d04"
+PREVIOUS, PREVIOUS_COMMIT = "0.6.0", "d97b52fd89529911e9c4e229f70a50ec864c5c5a"
 
 
 def git(*words: str) -> bytes:

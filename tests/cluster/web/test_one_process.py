@@ -8,9 +8,11 @@ import pytest
 
 import idunno
 from tests.cluster.harness import TOP, Cluster, until
-from tests.cluster.membership.old_releases import PREVIOUS_COMMIT, Mixed, old_release
+from tests.cluster.membership.old_releases import Mixed, old_release
 
 pytestmark = pytest.mark.cluster
+ALWAYS_REPLICAS_COMMIT = "d084fe5d0305b8439bd72b9f95eb5ee103095d04"
+"""Release 0.5.0, the last that gave every app replicas."""
 APP = """
 import os, time, fastapi
 app, slow_rows = fastapi.FastAPI(), []
@@ -152,9 +154,9 @@ def test_it_starts_elsewhere_when_its_node_dies_and_stays_there(cluster, client,
     assert starts() == 1  # the log of the killed node is gone
 
 
-def test_apps_of_the_previous_release_keep_their_replicas(project, tmp_path):
+def test_apps_of_an_earlier_release_keep_their_replicas(project, tmp_path):
     (project / "Procfile").unlink()
-    with Mixed(2, old_release(tmp_path / "old", PREVIOUS_COMMIT)) as cluster:
+    with Mixed(2, old_release(tmp_path / "old", ALWAYS_REPLICAS_COMMIT)) as cluster:
         cluster.old_command("deploy", "stored", str(project))
         cluster.restart("n1", TOP)
         with idunno.connect(cluster.directory) as client:
