@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -68,6 +69,8 @@ log = logging.getLogger("idunno.worker")
 
 FOLDER: Final = "environments"
 RESOLVING: Final = "resolving requirements.txt"
+DETAIL_S: Final = 20.0
+"""How often a long step says where it is: enough to show that it does not hang."""
 CHECK_S: Final = 0.1
 """How often a worker checks its state machine for the list that another worker is resolving."""
 SWEEP_S: Final = 600.0
@@ -78,15 +81,30 @@ INSTALLERS_MAX: Final = 2
 
 
 class Progress:
-    """The current step of setting up an environment, for display."""
+    """The current step of setting up an environment, for display.
 
-    def __init__(self) -> None:
-        self.step, self.lines = "", LastLines()
+    Users get a line whenever the text changes. So only a long step names its detail, which is a
+    package or a line of pip, and at most one in DETAIL_S.
+    """
+
+    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._now_s = now_s
+        self.lines = LastLines()
         self.notices: list[str] = []
         self.lines.on_lines = self._keep_notice
+        self.begin("")
 
     def begin(self, step: str) -> None:
-        self.step = step
+        self._step, self._detail = step, ""
+        self._text, self._changed_s = step, self._now_s()
+
+    def each_wheel(self, verb: str, wheels: list[Wheel]) -> Iterator[Wheel]:
+        """The wheels, one by one, as a single step."""
+        self.begin(f"{verb} {len(wheels)} {'package' if len(wheels) == 1 else 'packages'}")
+        for number, wheel in enumerate(wheels, 1):
+            size = f", {megabytes(wheel.size)}" if wheel.size >= 10**6 else ""
+            self._detail = f"{wheel.pin} (number {number}{size})"
+            yield wheel
 
     def _keep_notice(self, lines: list[str]) -> None:
         if CUDA_FOUND in lines and not self.notices:
@@ -94,8 +112,10 @@ class Progress:
             log.warning("downloading CUDA libraries", extra={"notice": CUDA_NOTICE})
 
     def __str__(self) -> str:
-        line = self.lines.newest().partition(" (from ")[0] if self.step == RESOLVING else ""
-        return f"pip: {line}" if line else self.step
+        detail = self.lines.newest().partition(" (from ")[0] if self._step == RESOLVING else self._detail
+        if detail and self._now_s() - self._changed_s >= DETAIL_S:
+            self._text, self._changed_s = f"{self._step}: {detail}", self._now_s()
+        return self._text
 
 
 class Environments(ModelCode):
@@ -116,7 +136,7 @@ class Environments(ModelCode):
     ) -> None:
         self.unconfined = sandboxes.unconfined
         self._granted = GrantedNetwork(model_network, sandboxes.unlimited, variables)
-        self.network_for = self._granted.is_for
+        self.network_support = self._granted.support
         self._admit_container = admit_container
         self._sandboxes, self._files, self._machine, self._variables = sandboxes, files, machine, variables
         self._limits = sandboxes.limits._replace(disk_bytes=bytes_max, disk_setting="environments_disk")
@@ -227,7 +247,7 @@ class Environments(ModelCode):
                 await stack.aclose()
                 await self._installed.tidy()
                 raise
-            progress.step = ""
+            progress.begin("")
             yield str(self._installed.environment(wheels))
 
     async def _read_requirements(self, files: Sequence[ModelFile]) -> Wanted:
@@ -253,7 +273,7 @@ class Environments(ModelCode):
     async def _resolve(
         self, stored: StoredLists, wanted: Wanted, files: Sequence[ModelFile], folder: Path, progress: Progress
     ) -> list[Wheel]:
-        progress.step = RESOLVING
+        progress.begin(RESOLVING)
         async with self._lock(stored.name):
             wheels = await stored.read()  # another model with the same requirements may have had the lock
             if wheels is not None:
@@ -268,15 +288,13 @@ class Environments(ModelCode):
             pins = [wheel.pin.partition("+")[0] for one in stored.lists[:1] for wheel in one.wheels]
             async with self._resolvers:
                 wheels = await self._resolver.resolve(wanted, pins, folder, progress.lines)
-            for number, wheel in enumerate(wheels, 1):
-                progress.step = wheel_step("storing", wheel, number, wheels)
+            for wheel in progress.each_wheel("storing", wheels):
                 await stored.put(wheel, str(folder / wheel.sha256))
             return await stored.add(wheels)
 
     async def _install(self, stored: StoredLists, wheels: list[Wheel], folder: Path, progress: Progress) -> None:
         async with unpack_server() as forks:
-            for number, wheel in enumerate(wheels, 1):
-                progress.step = wheel_step("installing", wheel, number, wheels)
+            for wheel in progress.each_wheel("installing", wheels):
                 async with self._lock(wheel.sha256):
                     if not await self._installed.has_package(wheel):
                         await self._unpack(forks, stored, wheel, folder / wheel.sha256)
@@ -319,8 +337,3 @@ async def extract_wheel(
     ) as own:
         await installed.add_package(wheel, Path(own, "package"))
     await on_disk(path.unlink)
-
-
-def wheel_step(verb: str, wheel: Wheel, number: int, wheels: list[Wheel]) -> str:
-    size = f", {megabytes(wheel.size)}" if wheel.size >= 10**6 else ""
-    return f"{verb} {wheel.pin} ({number} of {len(wheels)}{size})"

@@ -21,7 +21,6 @@ from idunno.worker.environments.environments import (
     Progress,
     extract_wheel,
     unpack_server,
-    wheel_step,
 )
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.preferences import Wanted
@@ -80,8 +79,7 @@ class Packages:
 
     async def _install(self, wheels: list[Wheel], folder: Path) -> None:
         async with self._installed.held(wheels), unpack_server() as forks:
-            for number, wheel in enumerate(wheels, 1):
-                self._progress.begin(wheel_step("installing", wheel, number, wheels))
+            for wheel in self._progress.each_wheel("installing", wheels):
                 if not await self._installed.has_package(wheel):
                     await extract_wheel(self._sandboxes, forks, self._installed, wheel, folder / wheel.sha256)
             await self._installed.finish(wheels)
