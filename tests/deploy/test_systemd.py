@@ -56,7 +56,9 @@ def test_systemd_restarts_a_node_after_a_kill_and_after_boats_exit_but_not_after
     node, port = tmp_path / "100% ${HOME} $$" / "node", free_ports(3)
     init(node, f"127.0.0.1:{port}", "one")
     save_config(node, replace(load_config(node), http=f"127.0.0.1:{port + 1}, boat@127.0.0.1:{port + 2}"))
-    installed = run("idunno", "service", "install", "--user", "--dir", node, "--json", env=environment(tmp_path))
+    # Another home makes this an unusual folder, so lingering is not enabled on the tests' machine.
+    place = ["--dir", node, "--units", tmp_path / ".config/systemd/user"]
+    installed = run("idunno", "service", "install", "--user", *place, "--json", env=environment(tmp_path / "other"))
     unit = json.loads(installed)["units"][0]["unit"]
 
     def show(name):

@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import os
-import pwd
 import shlex
 import shutil
 import sys
@@ -22,10 +21,10 @@ from idunno.node.admin.up_directory import existing_nodes
 from idunno.node.directory.config import load_config
 from idunno.node.directory.holder import EXIT_AS_CLONE, find_holder
 from idunno.node.directory.identity import load_identity
+from idunno.node.directory.units import head, is_for, units_of, user_name, usual_folder
 from idunno.node.members.self_fencing import LEFT_PATH
 from idunno.node.system.disk import replace_file
 
-SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 LATE_S: Final = 5
 """systemd kills a node that takes this much longer to stop than its settings allow."""
 
@@ -65,11 +64,20 @@ class Unit(msgspec.Struct, frozen=True):
     """Whether the node runs now. One that was started by hand must be stopped first."""
 
 
-def usual_folder(*, system: bool) -> Path:
-    """Where systemd looks for the units of the system, or of this user."""
-    if system:
-        return SYSTEM_UNITS
-    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
+def find_python(python: str | None) -> Path:
+    """The program of a unit. Links stay, because Python finds its environment by them.
+
+    Raises InvalidArgument.
+    """
+    program = sys.executable if python is None else shutil.which(python)
+    if program is None:
+        raise InvalidArgument(f"{python} is not a program: give bin/python of an environment that has idunno")
+    return Path(os.path.abspath(program))
+
+
+def sudo_prefix(*, system: bool) -> str:
+    """The start of a printed command. After `sudo idunno`, the user's shell is not root's."""
+    return "sudo " if system and (os.geteuid() != 0 or "SUDO_USER" in os.environ) else ""
 
 
 def install(
@@ -79,11 +87,10 @@ def install(
 
     Raises InvalidArgument, Conflict, PermissionDenied, OSError.
     """
-    program = sys.executable if python is None else shutil.which(python)
-    if program is None:
-        raise InvalidArgument(f"{python} is not a program: give bin/python of an environment that has idunno")
-    units = _units(directory, folder, name and f"{check_label('unit', name.removesuffix('.service'))}.service")
-    texts = {node: unit_text(node, unit.node, os.path.abspath(program), system=system) for node, unit in units.items()}
+    program = str(find_python(python))
+    chosen = name and f"{check_label('unit', name.removesuffix('.service'))}.service"
+    units = _units(directory, folder, chosen, system=system)
+    texts = {node: unit_text(node, unit.node, program, system=system) for node, unit in units.items()}
     wanted = folder / f"{_target(system=system)}.wants"
     try:
         wanted.mkdir(parents=True, exist_ok=True)
@@ -98,7 +105,7 @@ def install(
 
 def uninstall(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
     """Remove what `install` wrote. Returns the units that were there."""
-    found = [unit for unit in _units(directory, folder).values() if Path(unit.file).exists()]
+    found = [unit for unit in _units(directory, folder, system=system).values() if Path(unit.file).exists()]
     for unit in found:
         (folder / f"{_target(system=system)}.wants" / unit.unit).unlink(missing_ok=True)
         Path(unit.file).unlink()
@@ -108,7 +115,7 @@ def uninstall(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
 def unit_text(node: Path, name: str, python: str, *, system: bool) -> str:
     """Raises InvalidArgument for a path that a unit cannot name."""
     return UNIT.format(
-        head=_head(node),
+        head=head(node),
         name=name,
         directory=_escaped(str(node)),
         # The prefix ":" would leave $ alone, but the systemd 239 of RHEL 8 rejects it.
@@ -116,51 +123,43 @@ def unit_text(node: Path, name: str, python: str, *, system: bool) -> str:
         left=LEFT_PATH,
         clone=EXIT_AS_CLONE,
         stop_s=load_config(node).stop_s + LATE_S,
-        user=f"User={_owner(node)}\n" if system else "",
+        user=f"User={user_name(node.stat().st_uid)}\n" if system else "",
         python=_program(python),
         target=_target(system=system),
     )
 
 
-def _units(directory: Path, folder: Path, chosen: str | None = None) -> dict[Path, Unit]:
+def _units(directory: Path, folder: Path, chosen: str | None = None, *, system: bool) -> dict[Path, Unit]:
     """A node keeps the unit that it has, because two would compete for its directory."""
     units, nodes = {}, existing_nodes(directory) or [directory]
     if chosen and len(nodes) > 1:
         raise InvalidArgument(f"{directory} has {len(nodes)} nodes: with --name, give the directory of one of them")
     for node in nodes:
         name = load_config(node).name
-        own = [file.name for file in sorted(folder.glob("*.service")) if not file.is_symlink() and _is_for(node, file)]
+        own = [file.name for file in units_of(node, folder)]
         if chosen and own and chosen not in own:
-            uninstall = f"idunno service uninstall --dir {shlex.quote(str(node))}"
+            uninstall = _uninstall_command(node, folder, system=system)
             raise Conflict(f"{node} already has the unit {own[0]}: stop it, and run `{uninstall}` first")
         # Two clusters of `up` have nodes of the same names, so the id is part of the unit's name.
         usual = f"idunno-{name}-{load_identity(node).node[:6]}.service"
         file = folder / (chosen or (own[0] if own and usual not in own else usual))
-        if file.exists() and not _is_for(node, file):
+        if file.exists() and not is_for(node, file):
             raise Conflict(f"{file} was not written by `idunno service install` for {node}: move it away first")
         units[node] = Unit(name, file.name, str(file), running=find_holder(node) is not None)
     return units
 
 
-def _is_for(node: Path, file: Path) -> bool:
-    is_readable = file.is_file() and os.access(file, os.R_OK)
-    return is_readable and file.read_text(encoding="utf-8", errors="replace").startswith(f"{_head(node)}\n")
-
-
-def _head(node: Path) -> str:
-    return f"# Written by `idunno service install` for {node}. Change it with `systemctl edit`."
+def _uninstall_command(node: Path, folder: Path, *, system: bool) -> str:
+    words = ["service", "uninstall", "--system" if system else "--user", "--dir", str(node)]
+    if folder != usual_folder(system=system):
+        words += ["--units", str(folder)]
+    sudo = sudo_prefix(system=system)
+    program = [sys.executable, "-P", "-m", "idunno"] if sudo else ["idunno"]  # sudo has its own PATH
+    return sudo + shlex.join([*program, *words])
 
 
 def _target(*, system: bool) -> str:
     return "multi-user.target" if system else "default.target"
-
-
-def _owner(node: Path) -> str:
-    uid = node.stat().st_uid
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
 
 
 def _program(path: str) -> str:
