@@ -193,12 +193,13 @@ class Proofs:
         if record is None or record.denied or record not in self._machine.requested_versions(key[0]):
             return None
         is_admins = is_trusted(roster, deployer_of(record))
+        gets_ports = code.network_support.takes(is_container=bool(record.needs.container), is_admin=is_admins)
         is_excluded = (
             (record.before == NEVER_SERVED and record.state != "deployed")
             or self._machine.holder_of(record.model) not in (None, self._me)
             or record.is_upstream  # only some nodes may have its key
             or (code.unconfined and runs_code(record.runtime) and not is_admins)
-            or (ports_of(record) and code.network_for not in (("all", "admins") if is_admins else ("all",)))
+            or (ports_of(record) and not gets_ports)
             or all(one.node != self._me for one in nodes_for(roster, record))
         )
         return None if is_excluded else record

@@ -12,6 +12,7 @@ from idunno.client.deploy.fetched import add_fetched
 from idunno.client.deploy.finding import find_source
 from idunno.client.deploy.hint import Hint, hinting, warn_of_needs
 from idunno.client.deploy.planning import plan_version
+from idunno.client.deploy.ports import check_ports
 from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files
@@ -31,6 +32,7 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
     hint.set_config(checked.provisions.config)
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
         source = await find_source(client, request, checked.provisions, listener, copies)
+        await check_ports(client, request, checked.provisions.config, source.found, hint)
         if request.project.fetches:  # that start may fail for what else is lacking
             await warn_of_needs(hint, source.found, listener)
         source = await add_fetched(client, request, checked, source, listener, copies)

@@ -74,6 +74,8 @@ def _lacks(attempt: Attempt) -> list[Lack]:
     if attempt.options.container is not None:
         return []
     lacks = remedies.lacks_in([*attempt.messages, *attempt.needs])
+    if attempt.ports_need_container and (completed(attempt).options.access.ports or attempt.options.config.network):
+        lacks.append(Lack(remedies.PORTS, ""))
     if attempt.found is None or attempt.found.runtime == WEB:
         return lacks
     # A container runs a server, and no model.py or model file.

@@ -270,7 +270,7 @@ class SchedulerLeader:
         record = self._cluster.machine.roster.node(request.node)
         self.holders.mismatched[request.node] = request.mismatched
         self.holders.restarts[request.node] = request.restarts
-        self.holders.record_network(request.node, request.network_for)
+        self.holders.record_network(request.node, request.network_for, has_relay=request.has_relay)
         if self.holders.unconfined.record(request.node, request.unconfined):
             self.holders.check_all()
         # The poll is open before the core is called, because the core's outputs may respond to this

@@ -24,6 +24,7 @@ from idunno.coordinator.state_machine.schema.records import (
     deployer_of,
     has_one_process,
 )
+from idunno.features.network.core import NetworkSupport
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import NetworkFor
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
@@ -37,6 +38,7 @@ from idunno.scheduler.state.unconfined import Unconfined, is_trusted
 
 MODELS_PER_TURN: Final = 20
 """Models checked in one turn of the loop: about 2 ms with 100 nodes."""
+ANY_VERSION: Final = NetworkSupport()
 
 
 class ModelHolders:
@@ -58,7 +60,7 @@ class ModelHolders:
         self._dispatch, self._assigned, self._proposals = dispatch, assigned, proposals
         self._now_ms, self._schedule = now_ms, schedule
         self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
-        self._network_for: dict[NodeId, NetworkFor] = {}  # as their last polls said
+        self._networks: dict[NodeId, NetworkSupport] = {}  # as their last polls said
         self.mismatched: dict[NodeId, list[str]] = {}  # as in each worker's last poll
         self.restarts: dict[NodeId, dict[str, int]] = {}  # likewise
         # Workers that may try again to set up a version that they failed to set up.
@@ -108,9 +110,10 @@ class ModelHolders:
         self._moves_from[move.key] = move.source
         self._propose(Assign(*move.key, move.node, move.why))
 
-    def record_network(self, node: NodeId, network_for: NetworkFor) -> None:
-        if self._network_for.get(node, "all") != network_for:
-            self._network_for[node] = network_for
+    def record_network(self, node: NodeId, network_for: NetworkFor, *, has_relay: bool) -> None:
+        support = ANY_VERSION if network_for == "all" else NetworkSupport(network_for, has_relay)
+        if self._networks.get(node, ANY_VERSION) != support:
+            self._networks[node] = support
             self.check_all()
 
     def candidates(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
@@ -213,8 +216,12 @@ class ModelHolders:
         fit = fitting.nodes_for(roster, version)
         if not self._has_ports(version):
             return fit
-        accepted = ("all", "admins") if is_trusted(roster, deployer) else ("all",)
-        return [node for node in fit if self._network_for.get(node.node, "all") in accepted] or fit
+        is_container, is_admin = bool(version.needs.container), is_trusted(roster, deployer)
+
+        def gives_ports(node: NodeRecord) -> bool:
+            return self._networks.get(node.node, ANY_VERSION).takes(is_container=is_container, is_admin=is_admin)
+
+        return list(filter(gives_ports, fit)) or fit
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node

@@ -2,6 +2,7 @@
 #
 # Rule 1: each port stays claimed for as long as the version may have a process here.
 # Rule 2: a node that cannot limit ports opens its whole network, and only to the code of admins.
+#         Containers are exempt: their relay limits ports on any kernel.
 from __future__ import annotations
 
 import os
@@ -12,12 +13,14 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
+from idunno.features.network.core import remedy, support_of
 from idunno.models.hosted.access import PORTS_VARIABLE, port_list
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
 from idunno.models.requirements.pip_settings import NAME_SERVICE
 from idunno.sandbox.child.name_relay import DNS_PORT
 from idunno.sandbox.host.port_claims import GRANTED, PortClaimed, claimed
-from idunno.scheduler.core.common.messages import Assignment, NetworkFor
+from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.process_spec import Network
 from idunno.worker.hosting.model_code import Unresolvable
 
@@ -34,16 +37,7 @@ class GrantedNetwork:
 
     def __init__(self, setting: str, unlimited: str, variables: Mapping[str, str]) -> None:
         self._unlimited, self._variables = unlimited, variables
-        self.is_for: NetworkFor = "all"
-        self._refusal = ""
-        if setting == "off":
-            self.is_for, self._refusal = "nobody", 'its node.toml sets model_network = "off"'
-        elif unlimited:
-            self.is_for = "admins" if setting == "trusted" else "nobody"
-            self._refusal = (
-                f"it cannot limit ports, because {unlimited}; so an admin must deploy the model, and node.toml must "
-                'trust it with the node\'s own rights: model_network = "trusted"'
-            )
+        self.support = support_of(setting, unlimited)
 
     @contextmanager
     def opened(self, assignment: Assignment, ports: tuple[int, ...], *, is_admin: bool) -> Iterator[Network]:
@@ -52,8 +46,9 @@ class GrantedNetwork:
         if of_kind.listens or not of_kind.runs_code or assignment.needs.gpu:
             what = "on a GPU" if assignment.needs.gpu else f"of kind {of_kind.name}"
             raise Unresolvable(f"a model {what} cannot have a network: deploy it without ports")
-        if self.is_for == "nobody" or (self.is_for == "admins" and not is_admin):
-            raise ModelFailed(f"this node gives the model no network: {self._refusal}")
+        if not self.support.takes(is_container=bool(assignment.needs.container), is_admin=is_admin):
+            step = remedy(has_relay=self.support.has_relay, is_app=assignment.runtime == WEB)
+            raise ModelFailed(f"this node gives the model no network: {self.support.limit}; {step}")
         certificates = self._certificates()
         read = [*READ, *certificates.values()]
         if self._unlimited and not assignment.needs.container:  # a container has only its relay

@@ -7,7 +7,8 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, null
 
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.scheduler.core.common.messages import Assignment, NetworkFor
+from idunno.features.network.core import NetworkSupport
+from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.process_spec import Fetched, Network
 
 
@@ -20,7 +21,7 @@ class ModelCode:
 
     unconfined = ""
     """Why this worker has no sandbox; "": it has one."""
-    network_for: NetworkFor = "all"
+    network_support = NetworkSupport()
 
     async def admit(self, assignment: Assignment) -> None:
         """Raises ModelFailed if the version has a container that this node does not run."""

@@ -130,6 +130,7 @@ class Poll(msgspec.Struct, frozen=True):
     restarts: dict[str, int] = {}  # by model: processes that crashed or were killed
     # Beyond `free`, it takes a split of any model but these, to run in turns. None: it takes none.
     full_models: list[str] | None = None
+    has_relay: bool = False  # containers get their ports, whatever `network_for` says
 
 
 class Share(msgspec.Struct, frozen=True):
