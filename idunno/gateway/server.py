@@ -49,7 +49,7 @@ NATIVE_ADDRESS: Final = Address()
 class HttpServer(Server):
     """`hosts`: names by which this machine may be addressed, besides localhost and its addresses.
     `host_names`: those of web apps. `share`: how many servers share the memory and descriptors of
-    this process."""
+    this process. `report_keyless`: as in Access."""
 
     def __init__(
         self,
@@ -65,10 +65,12 @@ class HttpServer(Server):
         read_large: ReadLarge = read_here,
         connect: Connect = no_node,
         own_user: OwnUser = own_user,
+        report_keyless: Callable[[], None] | None = None,
         share: int = 1,
     ) -> None:
         service = service or InferenceService(backend, clock)
-        access = Access(keys or Keys(), clock, own_user, service.check_caught_up)
+        needs_key = address.is_open or address.requires_keys
+        access = Access(keys or Keys(), clock, own_user, service.check_caught_up, None if needs_key else report_keyless)
         clients, refusal = UserClients(access, connect), request.refusal
         durable, batches = DurableRoutes(access, connect), BatchRoutes(service, access, connect)
         if address.protocol == GRPC:
@@ -86,7 +88,7 @@ class HttpServer(Server):
             routes += NativeRoutes(service).health_routes()
         else:
             routes = own_routes(service, clients, durable, batches, read_large)
-        dashboard, needs_key = None, address.is_open or address.requires_keys
+        dashboard = None
         if connect is not no_node and not address.protocol:
             dashboard = Dashboard(service, clients, needs_key=needs_key, is_tls=address.is_open)
             metrics = clients.action(partial(scrape, service=service, clients=clients))
@@ -125,6 +127,7 @@ class HttpServer(Server):
             bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal, self._site.needs_key = refusal, needs_key
+        self._site.is_key_valid = lambda key: access.keys.is_valid(key, clock())
         self._site.errors = service.http_errors
         self._site.origins, self._site.is_public = origins, bool(address.public)
         if refusal is request.refusal and not is_web_app:
@@ -144,9 +147,14 @@ class HttpServer(Server):
 
 
 def _keys_optional(access: Access, routes: list[HttpRoute], guard: Guard) -> request.Router:
-    """Requests without a key pay nothing for the checks: their handler is cached with the head."""
+    """Direct requests without a key pay for no check: their handler is cached with the head."""
     plain, checked = Router(routes, guard), Router(access.with_optional_keys(routes), guard)
-    return lambda request: (checked if b"authorization" in request.headers else plain)(request)
+
+    def route(request: request.Request) -> request.Handler:
+        is_checked = b"authorization" in request.headers or access.watches(request)
+        return checked(request) if is_checked else plain(request)
+
+    return route
 
 
 def own_routes(

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Final, TypeAlias
 
 from idunno.base.errors import PermissionDenied, Unauthenticated
+from idunno.gateway.access.core.forwarding import is_marked_remote
 from idunno.gateway.access.core.keys import Keys, KeyState, WrongKeys, has_key, is_placeholder, presented_key
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute, WrongKey
 from idunno.gateway.http.request import Handler, Request, Router
@@ -47,7 +48,7 @@ def with_api_keys(router: Router) -> Router:
 
 class Access:
     """`clock`: the loop's time. `check_caught_up` raises NotReady until the node has sent its
-    keys."""
+    keys. `report_keyless` is called once, when another machine is served without a key."""
 
     def __init__(
         self,
@@ -55,9 +56,20 @@ class Access:
         clock: Callable[[], float],
         own_user: OwnUser,
         check_caught_up: Callable[[], None] = lambda: None,
+        report_keyless: Callable[[], None] | None = None,
     ) -> None:
         self.keys, self._clock, self._own_user, self.check_caught_up = keys, clock, own_user, check_caught_up
-        self._wrong_keys = WrongKeys()
+        self._wrong_keys, self._report_keyless = WrongKeys(), report_keyless
+
+    def watches(self, request: Request) -> bool:
+        """Whether serving it without a key would be reported."""
+        return self._report_keyless is not None and is_marked_remote(request.headers)
+
+    def note_keyless(self, request: Request) -> None:
+        """Call this for a request that is admitted without a key only because of its address."""
+        if self._report_keyless is not None and is_marked_remote(request.headers):
+            self._report_keyless()
+            self._report_keyless = None
 
     async def authenticate(self, request: Request, *, may_be_placeholder: bool = False) -> Actor:
         """The user who makes the request. `may_be_placeholder`: its clients refuse to send no key,
@@ -112,7 +124,10 @@ class Access:
             def act(request: Request, **names: str) -> None:
                 given = request.headers.get(b"authorization", b"")
                 if route.role is not Role.ANYONE:
-                    return (with_key if has_key(given) else plain)(request, **names)
+                    if has_key(given):
+                        return with_key(request, **names)
+                    self.note_keyless(request)
+                    return plain(request, **names)
                 if (state := self.keys.find(presented_key(given), self._clock())) is not None:
                     request.rights = state.rights
                 return plain(request, **names)

@@ -546,10 +546,16 @@ class Connection(asyncio.Protocol):
                 found.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self._transport.abort()
 
+    def _may_go_on(self, streaming: Request) -> bool:
+        """Any stream ends with its key."""
+        if streaming.key is not None and not self.site.is_key_valid(streaming.key):
+            return False
+        return self.may_stream is None or self.may_stream()
+
     def check_timeouts(self) -> None:
         """Close the connection of a slow or idle client. Called periodically."""
         waited = self.site.now - self._since
-        if self.may_stream is not None and not self.may_stream():
+        if self._streaming is not None and not self._may_go_on(self._streaming):
             self.abort()
         elif self._unsent_bytes is not None:
             unsent = self._transport.get_write_buffer_size()

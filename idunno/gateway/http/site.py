@@ -12,6 +12,7 @@ from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import JSON, Request, Router, Siblings, refusal
 
 if TYPE_CHECKING:
+    from idunno.gateway.access.core.keys import KeyState
     from idunno.gateway.http.connection import Connection
     from idunno.gateway.http.heads import Head
 
@@ -35,6 +36,7 @@ class Site:
         self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
         self.siblings: dict[bytes, Siblings] = {}  # of those heads, by their bytes without Content-Length
         self.needs_key = False  # other machines reach it, over TLS or through a proxy
+        self.is_key_valid: Callable[[KeyState], bool] = lambda key: True
         self.is_public = False  # strangers may send bodies, so no memory is reserved for what they only announce
         self.problem, self.has_quorum = "", True  # as in the node's Readiness
         self.is_unready = False  # the node stops soon: all is served, but no connection is kept alive

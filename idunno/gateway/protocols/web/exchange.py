@@ -2,7 +2,7 @@
 #
 # Rule 1: a response that breaks, or has another length than it has announced, never looks
 #         complete. So the last announced byte waits for the end of the response.
-# Rule 2: a container's response without a length may be endless, so it ends with its caller's key.
+# Rule 2: a response without a length may be endless, so it ends with its caller's access.
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -73,7 +73,7 @@ class Exchange(WebClientRequest):
             self._give_up(error)
         else:
             self._write_head(b"")
-            if self._left is None and has_container(self.endpoint.route):
+            if self._left is None:
                 self._request.connection.may_stream = partial(self._may_stream, headers)
 
     def _may_stream(self, headers: Headers) -> bool:

@@ -18,7 +18,7 @@ from idunno.gateway.access.access import Access
 from idunno.gateway.access.core.keys import has_key
 from idunno.gateway.control.messages import WEB_APP, Address, AppHost
 from idunno.gateway.http import cors
-from idunno.gateway.http.guard import Guard, check_page, host_name, is_address
+from idunno.gateway.http.guard import ADD_NAME, Guard, check_page, host_name, is_address
 from idunno.gateway.http.request import APP_HOST, PUBLIC_HOST, Handler, Request, Router
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.web.core.hosts import HostNames
@@ -101,7 +101,7 @@ class HostRouter:
         if is_browser and _has_basic_key(request) and headers.get(b"origin") not in self._origins:
             raise PermissionDenied(
                 "this was the host of a web app, so a browser's saved key is not accepted: if it is a name of this "
-                "server, add it to `http_names` in node.toml"
+                f"server, {ADD_NAME}"
             )
         return self._usual(request)
 

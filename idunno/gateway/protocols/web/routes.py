@@ -88,6 +88,7 @@ class WebRouter:
             return self._with_key
         if self._needs_key:
             raise Unauthenticated(f"this request needs a key: {KEY_HINT}, or as `X-API-Key: KEY`")
+        self._access.note_keyless(request)
         return self._serve
 
     def _check_sender(self, request: Request, model: str) -> None:
