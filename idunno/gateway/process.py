@@ -118,6 +118,7 @@ class Process:
                 host_names=self._host_names,
                 read_large=self.reader.read,
                 connect=self._link.connect,
+                report_keyless=self._link.report_keyless_caller,
                 share=len(sockets),
             )
             self._servers.append(http)
@@ -125,6 +126,9 @@ class Process:
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         self.dispatcher.open(number, key, packets)
+
+    def accept_peer(self, connection: socket.socket) -> None:
+        self.dispatcher.inbound.accept(connection)
 
     def submit(self, request: InferenceRequest) -> None:
         self.dispatcher.submit(request)
@@ -189,7 +193,8 @@ class Process:
         )
 
     async def _invite(self, invite: Invite) -> None:
-        self._link.respond(ControlResponse(invite.id, invitation=await self.dispatcher.inbound.invite(invite.node)))
+        invitation = await self.dispatcher.inbound.invite(invite.node, at_node_port=invite.at_node_port)
+        self._link.respond(ControlResponse(invite.id, invitation=invitation))
 
     async def _drain(self, grace_s: float) -> None:
         def fail_all() -> None:

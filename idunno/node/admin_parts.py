@@ -11,6 +11,7 @@ from idunno.features.gpus.service.checks import GpuChecks
 from idunno.features.health.service.exchange import HealthExchange, why_unhealthy
 from idunno.features.health.service.own_report import OwnReport
 from idunno.features.network.service import NetworkService
+from idunno.features.network.survey import NetworkSurvey
 from idunno.features.notify.service.delivery import Delivery
 from idunno.features.notify.service.handlers import TargetService
 from idunno.features.notify.service.notifier import Notifier
@@ -36,6 +37,7 @@ class AdminParts(Parts):
         platform, name = self.platform, self.config.name
         ClockService(self.context, self.clocks, self.membership)
         NetworkService(self.context)
+        NetworkSurvey(self.context, self.agent.code.network_support)
         OwnerService(self.context, self.schedules)
         AuditService(self.context, self.schedules.owners)
         BackupService(self.context, self.small, self.small_copies.fetch, self.keys, self.secret_keys)
@@ -110,6 +112,7 @@ class AdminParts(Parts):
                 self.context,
                 examine=lambda: platform.offload(examine),
                 probe_http=None if self.serving is None else self.serving.probe,
+                invite=None if self.serving is None else self.serving.invitations.for_check,
             ).on_datagram
             GpuChecks(
                 self.context, platform.discovered, platform.spawn_runner, unconfined=self.user_code.of_models.unconfined

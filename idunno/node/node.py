@@ -84,6 +84,7 @@ class Node(AdminParts):
     async def _start_parts(self) -> None:
         self._connect()
         host, port = parse_address(self.config.listen)
+        host = self.platform.bind_host(host)  # nothing runs yet that this could delay
         await self.small.open()
         self._to_stop.add("small blocks", self.small.close)
         await self.blocks.open()
@@ -96,7 +97,8 @@ class Node(AdminParts):
             self.is_clone = True
             self.fencing.is_copy(f"{self.config.name} already responds at {original}")
             raise Conflict(self.problem)
-        await self.server.listen_tcp(host, port, self.platform.server_tls)
+        hand_over = self.serving.invitations.hand_over if self.serving and self.serving.shares_port else None
+        await self.server.listen_tcp(host, port, self.platform.server_tls, hand_over)
         self._to_stop.add("server", lambda: self.server.close(grace_s=0.5))
         self._to_stop.add("peers", self.peers.close)
         self._seed_members()
@@ -127,7 +129,7 @@ class Node(AdminParts):
         self._to_stop.add("files", self.files.stop)
         if self.serving is not None:
             self._to_stop.add("gateway", self.serving.stop)
-            await self.serving.start()
+            await self.serving.start(host)
         if self.requests is not None:
             self._to_stop.add("durable requests", self.requests.stop)
         self._to_stop.add("batches and canary rules", self._end_leader_tasks)

@@ -41,6 +41,7 @@ from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import Identity, KnownPeers, Secrets, load_peers, load_secrets, next_boot
 from idunno.node.members.recovered_cluster import load_succession
 from idunno.node.services.user_code import node_sandboxes
+from idunno.node.system.bind_host import bind_host
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.node.system.load import Load
@@ -99,6 +100,10 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """Reaches S3 and shared folders. None: datasets can only be in the store."""
     packet_pair: Pair = pair
     """Makes the connection to a gateway."""
+    passes_sockets: bool = False
+    """Whether the node can hand a TCP connection to its gateway. A simulated one cannot."""
+    bind_host: Callable[[str], str] = str
+    """Looks up the address to bind for the host of `listen`, and blocks meanwhile."""
     channels: ProcessChannels = msgspec.field(default_factory=ProcessChannels)
     """Of the processes that `spawn_runner` starts."""
     server_tls: SSLContext | None
@@ -188,6 +193,8 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         spawn_runner=ChildFactory(sandboxes, channels, start_slots),
         sandboxes=sandboxes,
         spawn_gateway=partial(spawn_gateway, start_slots),
+        passes_sockets=True,
+        bind_host=bind_host,
         stream_processes=RealProcesses(directory),
         external=TransferProcess(directory),
         channels=channels,

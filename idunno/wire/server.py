@@ -19,6 +19,7 @@ import struct
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from ssl import SSLContext
 from typing import Any, Final
 
@@ -50,6 +51,7 @@ from idunno.wire.connection import CLOSE_S, Link, Wire
 from idunno.wire.frames import Frame, FrameDecoder, Kind
 from idunno.wire.local_user import local_actor
 from idunno.wire.server_session import Dispatch, Serving
+from idunno.wire.shared_port import SharedPort
 from idunno.wire.sockets import serve_tcp
 
 log = logging.getLogger("idunno.wire")
@@ -94,6 +96,7 @@ class Server:
         self._channels: dict[_Channel, None] = {}  # in the order in which they came, and are closed
         self._local: list[Serving] = []
         self._listening: list[asyncio.AbstractServer] = []
+        self._shared_ports: list[SharedPort] = []
         self._unix_paths: list[str] = []
 
     def register(self, method: Method[Q, A], handler: Handler[Q, A]) -> None:
@@ -110,20 +113,31 @@ class Server:
     def connections(self) -> int:
         return len(self._channels)
 
-    async def listen_tcp(self, host: str, port: int, ssl_context: SSLContext | None) -> int:
+    async def listen_tcp(
+        self,
+        host: str,
+        port: int,
+        ssl_context: SSLContext | None,
+        hand_over: Callable[[socket.socket], None] | None = None,
+    ) -> int:
         """Serve on a TCP port, or on a free one if `port` is 0. Returns the port. Raises
         Unavailable.
 
         Without `ssl_context` every peer is anonymous. That is of use only for measurements, and
-        inside a simulated network.
+        inside a simulated network. `hand_over` gets the connections of gateways (shared_port.py).
         """
         times: dict[str, Any] = {}
         if ssl_context is not None:
             times = {"ssl_handshake_timeout": self._limits.first_frame_s, "ssl_shutdown_timeout": CLOSE_S}
+        accept = partial(self._accept, unix=False)
         try:
-            listening = await serve_tcp(
-                lambda: self._accept(unix=False), host, port, ssl=ssl_context, backlog=_BACKLOG, **times
-            )
+            if hand_over is None:
+                listening = await serve_tcp(accept, host, port, ssl=ssl_context, backlog=_BACKLOG, **times)
+            else:
+                serve = partial(asyncio.get_running_loop().connect_accepted_socket, accept, ssl=ssl_context, **times)
+                shared = SharedPort(serve, hand_over, self._limits.first_frame_s)
+                self._shared_ports.append(shared)
+                listening = await serve_tcp(lambda: shared, host, port, backlog=_BACKLOG)
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 text = f"port {port} of {host} is in use by another process: stop that one, or {WHEN_NO_PORT}"
@@ -185,6 +199,8 @@ class Server:
             with contextlib.suppress(OSError), short_path(path) as short:
                 os.unlink(short)
         self._unix_paths.clear()
+        for shared in self._shared_ports:
+            await shared.close()
         serving = [channel.serving for channel in self._channels if channel.serving is not None] + self._local
         tasks = [call.task for one in serving for call in one.calls.values() if call.task is not None]
         tasks = [task for task in tasks if task is not asyncio.current_task()]

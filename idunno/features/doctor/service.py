@@ -4,6 +4,7 @@
 # Rule 2: each direction is tested alone. The source opens a new TCP connection, without a
 #         handshake, and sends datagrams that the target reports as received.
 # Rule 3: a node tests only addresses in its own member list.
+# Rule 4: a gateway counts as reached once it has shown its certificate, as for a link.
 from __future__ import annotations
 
 import asyncio
@@ -16,9 +17,13 @@ from idunno.base.compat import is_release_replaced
 from idunno.base.errors import WHEN_MOVED, Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
+from idunno.base.tasks import for_each
 from idunno.base.version import REPLACED
 from idunno.features.doctor.api import CHECK, Finding, Findings
 from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines, of_zones
+from idunno.features.doctor.core.gateways import GatewayLink, of_gateway_links
+from idunno.gateway.channels.dial import dial_gateway
+from idunno.gateway.control.messages import Invitation
 from idunno.membership.core.messages import MemberView
 from idunno.membership.detector import split_address
 from idunno.node.system.context import NodeContext
@@ -53,18 +58,37 @@ class Tried(msgspec.Struct, frozen=True):
 class Examined(msgspec.Struct, frozen=True):
     facts: Facts
     heard: list[NodeId]
+    gateway: Invitation = Invitation()  # empty if it does not respond, and before 0.7.0
+
+
+class TryGateways(msgspec.Struct, frozen=True):
+    invitations: dict[NodeId, Invitation]
+
+
+class TriedGateways(msgspec.Struct, frozen=True):
+    errors: dict[NodeId, str]  # "" for a gateway that was reached
 
 
 LISTEN: Final = Method("check.listen", Step, Listening, Role.NODE)
 TRY_LINKS: Final = Method("check.links", Step, Tried, Role.NODE)
 EXAMINE: Final = Method("check.machine", Step, Examined, Role.NODE)
+TRY_GATEWAYS: Final = Method("check.gateways", TryGateways, TriedGateways, Role.NODE)
 
 
 async def why_no_tcp(address: str) -> str:
     """Why no connection to `address` can be opened; "" if one can."""
+    return await _why_not(_dial(address))
+
+
+async def _dial(address: str) -> asyncio.Transport:
+    transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *split_address(address))
+    return transport
+
+
+async def _why_not(connecting: Awaitable[asyncio.Transport]) -> str:
     try:
         async with asyncio.timeout(CONNECT_S):
-            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *split_address(address))
+            transport = await connecting
     except TimeoutError:
         return f"no response within {CONNECT_S:g} s"
     except OSError as error:
@@ -92,7 +116,7 @@ async def _send_datagrams(address: str, datagram: bytes) -> None:
 class DoctorService:
     """Runs the checks of `idunno doctor`. Pass `on_datagram` the datagrams at the node's port that
     are not the failure detector's. `probe_http` returns the error of each HTTP address of this
-    node, or ""."""
+    node, or "". `invite` returns how its gateway is reached."""
 
     def __init__(
         self,
@@ -100,8 +124,9 @@ class DoctorService:
         *,
         examine: Callable[[], Awaitable[Facts]],
         probe_http: Callable[[], Awaitable[dict[str, str]]] | None = None,
+        invite: Callable[[], Awaitable[Invitation]] | None = None,
     ) -> None:
-        self._probe_http = probe_http
+        self._probe_http, self._invite = probe_http, invite
         self._node, self._examine = node, examine
         self._received: dict[bytes, dict[NodeId, bool]] = {}  # by nonce
         self._examining = asyncio.Lock()
@@ -109,6 +134,7 @@ class DoctorService:
         node.server.register(LISTEN, self._listen)
         node.server.register(TRY_LINKS, self._try_links)
         node.server.register(EXAMINE, self._examined)
+        node.server.register(TRY_GATEWAYS, self._try_gateways)
 
     def on_datagram(self, datagram: bytes) -> None:
         heard = self._received.get(datagram[:NONCE_BYTES], {})
@@ -142,13 +168,39 @@ class DoctorService:
         async def http() -> dict[str, str]:
             return {} if self._probe_http is None else await self._probe_http()
 
-        facts, probed = await asyncio.gather(machine(), http())
+        async def gateway() -> Invitation:
+            return Invitation() if self._invite is None else await self._invite()
+
+        facts, probed, invitation = await asyncio.gather(machine(), http(), gateway())
         heard = self._received.pop(call.request.nonce, None)
         if heard is None:
             raise Conflict("it has restarted, or several checks run at once")
-        return Examined(
-            msgspec.structs.replace(facts, http=probed), [node for node, is_heard in heard.items() if is_heard]
-        )
+        senders = [node for node, is_heard in heard.items() if is_heard]
+        return Examined(msgspec.structs.replace(facts, http=probed), senders, invitation)
+
+    async def _try_gateways(self, call: Call[TryGateways]) -> TriedGateways:
+        invitations = call.request.invitations
+        targets = [one for one in self._node.members() if one.node in invitations and one.node != self._node.id]
+        errors: dict[NodeId, str] = {}
+
+        async def connect(target: MemberView) -> None:
+            invitation = invitations[target.node].at(target.address)
+            errors[target.node] = invitation.error or await _why_not(dial_gateway(invitation, asyncio.Protocol()))
+
+        await for_each(targets, connect, LINKS_AT_ONCE)
+        return TriedGateways(errors)
+
+    async def _check_gateways(self, examined: dict[NodeId, Examined], names: dict[NodeId, str]) -> list[Finding]:
+        if self._invite is None or len(examined) < 2:
+            return []
+        invitations = {node: one.gateway for node, one in examined.items() if one.gateway != Invitation()}
+        tried, _ = await self._node.call_all(invitations, TRY_GATEWAYS, TryGateways(invitations), timeout_s=STEP_S)
+        links = [
+            GatewayLink(names[source], names[target], invitations[target], error)
+            for source, response in tried.items()
+            for target, error in response.errors.items()
+        ]
+        return of_gateway_links(links, untested=[names[node] for node in examined if node not in tried])
 
     async def _check(self, call: Call[Empty]) -> Findings:
         members = sorted((one for one in self._node.members() if one.state != "left"), key=lambda one: one.name)
@@ -171,6 +223,7 @@ class DoctorService:
             [
                 *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} respond")]),
                 *of_links(links),
+                *await self._check_gateways(examined, names),
                 *of_zones(self._node.machine.roster.nodes()),
                 *of_clocks({names[node]: clock for node, clock in clocks.items()}),
                 *of_machines([one.facts for one in examined.values()], machine_version=version),

@@ -2,17 +2,20 @@
 #
 # Rule 1: only a peer with a ticket is admitted. Tickets go to members, over the nodes' own
 #         connections.
-# Rule 2: nothing listens before the first invitation.
+# Rule 2: peers come through the node's port. Only an invitation to another port opens that one.
 # Rule 3: a node has one link here. It ends when the node leaves the roster.
 from __future__ import annotations
 
 import asyncio
 import logging
 import secrets
+import socket
+import ssl
 from collections.abc import Callable, Collection
 from typing import Final, TypeAlias
 
 from idunno.base.os_errors import reason
+from idunno.base.tasks import Tasks
 from idunno.gateway.channels.links import Link, LinkConnection, Message, Ping, ProcessList, Ticket
 from idunno.gateway.channels.node_link import accept_batch
 from idunno.gateway.control.messages import Invitation, Predict
@@ -20,6 +23,7 @@ from idunno.gateway.http.tls import own_context
 from idunno.gateway.inference.core.request import InferenceRequest
 from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.tunnels import WINDOW_BYTES, Tunnels
+from idunno.wire.sockets import serve_tcp
 
 log = logging.getLogger("idunno.gateway")
 
@@ -101,22 +105,37 @@ class InboundPeers:
         self._unauthenticated: dict[LinkConnection, asyncio.TimerHandle] = {}
         self._processes = ProcessList([])
         self._server: asyncio.Server | None = None
+        self._tls: ssl.SSLContext | None = None
         self._fingerprint = b""
+        self._tasks = Tasks()
+        self._handshakes = 0
         self._listen_lock = asyncio.Lock()
         self._is_draining = False
 
-    async def invite(self, node: str) -> Invitation:
-        """The invitation has no port if this gateway cannot listen."""
+    async def invite(self, node: str, *, at_node_port: bool = False) -> Invitation:
+        """The response to an Invite. It has only an error if this gateway cannot listen."""
         try:
-            port = await self._listen()
+            port = await self._listen(at_node_port=at_node_port)
         except OSError as error:
             log.warning("other gateways cannot connect", extra={"port": self.address[1], "error": reason(error)})
-            return Invitation()
+            return Invitation(error=f"it cannot listen at port {self.address[1]}: {reason(error)}")
+        ticket = self._new_ticket(node) if node else b""
+        return Invitation(port=port, fingerprint=self._fingerprint, ticket=ticket, is_node_port=at_node_port)
+
+    def accept(self, connection: socket.socket) -> None:
+        """Take over a connection that has arrived at the node's port."""
+        if self._tls is None or self._handshakes >= UNAUTHENTICATED_MAX:
+            connection.close()
+            return
+        self._handshakes += 1
+        self._tasks.begin(self._shake_hands(connection), "handshake with another gateway")
+
+    def _new_ticket(self, node: str) -> bytes:
         if node in self._peers:
             self._peers[node].close()
         expiry = asyncio.get_running_loop().time() + TICKET_S
         peer = self._peers[node] = _InboundPeer(node, self._submit, self._find, expiry)
-        return Invitation(port=port, fingerprint=self._fingerprint, ticket=peer.ticket)
+        return peer.ticket
 
     def announce(self, processes: ProcessList) -> None:
         """Send all peers the current list of this node's processes."""
@@ -135,6 +154,7 @@ class InboundPeers:
             self._peers.pop(node).close()
 
     def close(self) -> None:
+        self._tasks.cancel()
         self.retain_nodes(())
         for connection in list(self._unauthenticated):
             self.on_lost(connection)
@@ -172,14 +192,27 @@ class InboundPeers:
         self._unauthenticated[connection] = asyncio.get_running_loop().call_later(TICKET_S, self.on_lost, connection)
         return connection
 
-    async def _listen(self) -> int:
-        """Returns the port. Raises OSError."""
+    async def _shake_hands(self, connection: socket.socket) -> None:
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(
+                self._new_connection, connection, ssl=self._tls, ssl_handshake_timeout=TICKET_S
+            )
+        except OSError as error:
+            log.debug("handshake with another gateway failed", extra={"error": reason(error)})
+        finally:
+            self._handshakes -= 1
+
+    async def _listen(self, *, at_node_port: bool) -> int:
+        """Returns the gateway's own port; 0 for the node's. Raises OSError."""
         loop = asyncio.get_running_loop()
         async with self._listen_lock:
+            if self._tls is None:
+                self._tls, self._fingerprint = await loop.run_in_executor(None, own_context)
+            if at_node_port:
+                return 0
             if self._server is None:
-                tls, self._fingerprint = await loop.run_in_executor(None, own_context)
                 host, port = self.address
-                self._server = await loop.create_server(
-                    self._new_connection, host, port, ssl=tls, ssl_handshake_timeout=TICKET_S
+                self._server = await serve_tcp(
+                    self._new_connection, host, port, ssl=self._tls, ssl_handshake_timeout=TICKET_S
                 )
         return int(self._server.sockets[0].getsockname()[1])

@@ -29,9 +29,11 @@ from idunno.gateway.control.messages import (
     GetInvitation,
     GetStats,
     Kept,
+    KeylessCaller,
     KeyUsed,
     Listen,
     LogLine,
+    PeerConnected,
     Predict,
     Predicted,
     RpcControl,
@@ -50,7 +52,7 @@ from idunno.wire.rpc import Connection, connect_socket
 
 log = logging.getLogger("idunno.gateway")
 
-REQUEST_MESSAGES: Final = (Predict, Predicted, RpcRequest, RpcControl, GetStats)
+REQUEST_MESSAGES: Final = (Predict, Predicted, RpcRequest, RpcControl, GetStats, PeerConnected)
 """Messages that concern one request. A bug in handling one must not end the others."""
 READS_MAX: Final = 16
 """The limit on messages read per loop iteration, because requests wait meanwhile."""
@@ -61,6 +63,7 @@ class Gateway(Protocol):
 
     def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None: ...
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None: ...
+    def accept_peer(self, connection: socket.socket) -> None: ...
     def submit(self, request: InferenceRequest) -> None: ...
     def handle(self, message: FromNode, data: memoryview) -> None: ...
     def on_node_lost(self) -> None: ...
@@ -121,6 +124,9 @@ class NodeLink:
     def report_key(self, key: str, has_expired: bool) -> None:
         self._outbox.put(KeyUsed(key, has_expired))
 
+    def report_keyless_caller(self) -> None:
+        self._outbox.put(KeylessCaller())
+
     def report_demands(self, demands: list[Demand]) -> None:
         self._send_message(Demands(demands))
 
@@ -151,6 +157,8 @@ class NodeLink:
                 case ChannelOpened() as channel:
                     packets = self._packets.adopt(descriptors.pop(0))
                     gateway.open(channel.number, (channel.model, channel.version), packets)
+                case PeerConnected():
+                    gateway.accept_peer(socket.socket(fileno=descriptors.pop(0)))
                 case Predict() as predict:
                     accept_batch(predict, bytes(packet.data), self._now(), self, self._outbox.put, gateway.submit)
                 case Predicted() as predicted:

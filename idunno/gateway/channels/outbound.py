@@ -19,13 +19,13 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
+from idunno.gateway.channels.dial import dial_gateway
 from idunno.gateway.channels.links import Link, LinkConnection, Message, Ping, ProcessList, Ticket
 from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.control.messages import Invitation, Predict, Predicted
 from idunno.ipc.inference import BatchRequest, TunnelFrame, encode
 from idunno.ipc.packets import Bytes
 from idunno.ipc.tunnels import LINK_S, Tunnels
-from idunno.wire.certificates import client_context, fingerprint
 
 log = logging.getLogger("idunno.gateway")
 
@@ -62,13 +62,8 @@ class OutboundPeer:
 
     async def connect(self, invitation: Invitation) -> None:
         """Raises OSError."""
-        loop, tls = asyncio.get_running_loop(), client_context(None, None, None)
-        address = invitation.host, invitation.port
         for connection in (self._small, self._large):
-            transport, _ = await loop.create_connection(lambda one=connection: one, *address, ssl=tls)  # type: ignore[misc]
-            certificate = transport.get_extra_info("ssl_object").getpeercert(True)
-            if fingerprint(certificate) != invitation.fingerprint:
-                raise ConnectionError("the certificate is not that of the node's gateway")
+            await dial_gateway(invitation, connection)
             connection.trust()
             connection.send(Ticket(invitation.ticket, connection is self._large))
 
@@ -175,7 +170,7 @@ class OutboundPeers:
             if clock() >= deadline:
                 raise ModelFailed(
                     f"WebSockets and large uploads need a link to the gateway of {node}, which cannot be reached: "
-                    f"set `gateway_port` in its node.toml and open that port to all nodes, or send this to {node}"
+                    f"run `idunno doctor` for the cause, or send this to {node}"
                 )
             self.discover([node], clock())
             await asyncio.sleep(LINK_CHECK_S)

@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from idunno.base.ids import parse_address
 from idunno.base.structs import message_decoder
 from idunno.features.canary.core.pairs import Sample
 from idunno.gateway.access.core.keys import Key
@@ -37,7 +38,7 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
     key: str = ""
     """The path of its private key."""
     peer_address: tuple[str, int] = msgspec.field(default=("127.0.0.1", 0), name="place")
-    """Host and port for the gateways of other nodes; 0: any free port."""
+    """Host and port for other gateways that do not use the node's port; 0: any free port."""
     own_names: list[str] = []
     """All host names of this node, including `hosts`. None of them leads to a web app."""
 
@@ -188,6 +189,12 @@ class Invite(msgspec.Struct, frozen=True, tag="invite"):
 
     id: int
     node: str
+    """"If it is empty, the invitation has no ticket, and only serves to test the connection."""
+    at_node_port: bool = False
+
+
+class PeerConnected(msgspec.Struct, frozen=True, tag="peer-connected"):
+    """The descriptor beside it is another gateway's connection to the node's port."""
 
 
 class Invitation(msgspec.Struct, frozen=True, kw_only=True):
@@ -198,6 +205,15 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True):
     """0: it is not invited."""
     fingerprint: bytes = b""
     ticket: bytes = b""
+    is_node_port: bool = False
+    """Whether the port is that of the node (wire/shared_port.py)."""
+    error: str = ""
+    """Why the gateway cannot listen."""
+
+    def at(self, node_address: str) -> Invitation:
+        """The invitation, completed with the address at which the inviting node is reached."""
+        host, node_port = parse_address(node_address)
+        return msgspec.structs.replace(self, host=host, port=node_port if self.is_node_port else self.port)
 
 
 class Invited(msgspec.Struct, frozen=True, tag="met"):
@@ -254,6 +270,10 @@ class KeyUsed(msgspec.Struct, frozen=True, tag="key-used"):
     key: str
     has_expired: bool
     """By the gateway's clock."""
+
+
+class KeylessCaller(msgspec.Struct, frozen=True, tag="keyless-caller"):
+    """A caller whom a proxy marks as remote was served without a key."""
 
 
 class RpcResponse(msgspec.Struct, frozen=True, tag="application-answered"):
@@ -341,6 +361,7 @@ FromNode: TypeAlias = (
     | RpcRequest
     | Invite
     | Invited
+    | PeerConnected
     | Predict
     | Predicted
 )
@@ -348,6 +369,7 @@ FromGateway: TypeAlias = (
     ChannelFree
     | Connect
     | KeyUsed
+    | KeylessCaller
     | RpcResponse
     | LogLine
     | Kept

@@ -15,6 +15,7 @@ from typing import Final
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.gateway.control.messages import GRPC
 from idunno.node.directory.config import HttpAddress, NodeConfig, http_addresses, parse_address
+from idunno.node.system.bind_host import bind_host
 
 HOST: Final = "127.0.0.1"
 FIRST_PORT: Final = 8000
@@ -81,6 +82,7 @@ def with_served(configs: Sequence[NodeConfig], served: Served) -> list[NodeConfi
 
 def bind_problem(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> str:
     """Why nothing can listen there now; "" if it can."""
+    host = bind_host(host)
     with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind) as probe:
         if kind == socket.SOCK_STREAM:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -37,7 +37,7 @@ class NodeConfig:
     """The node's name, unique in the cluster."""
     listen: str
     """The address (HOST:PORT) on which the node listens for other nodes and for clients, over both
-    TCP and UDP."""
+    TCP and UDP. HOST may be [a host name](nodes.md#host-names)."""
     advertise: str = ""
     """The address (HOST:PORT) at which other nodes reach this one. Empty means `listen`. Set it
     behind NAT or port mapping."""
@@ -123,7 +123,7 @@ class NodeConfig:
     http_names: str = ""
     """Further host names and IP addresses at which HTTP clients reach this node, comma-separated or
     as a list. The node's certificate names them, and loopback addresses allow them in the `Host`
-    header."""
+    header. Behind a proxy, also set `http_require_keys`."""
     http_origins: str = ""
     """The origins of web pages that may call the HTTP addresses (CORS), comma-separated, such as
     "https://app.example.com". Wildcards are not allowed."""
@@ -131,9 +131,10 @@ class NodeConfig:
     """The proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` set the client and the scheme
     that a web app sees: IP addresses and networks such as 10.0.0.0/24, comma-separated or as a
     list. Empty means none."""
-    http_require_keys: bool = False
+    http_require_keys: bool | None = None
     """Whether loopback HTTP addresses require a key too, as other addresses do. Set it if a proxy
-    or a tunnel forwards to one. Health checks need no key."""
+    or a tunnel forwards to one. Health checks need no key. Unset is like false, but
+    [reports callers from other machines](../guides/access.md#run-behind-a-reverse-proxy)."""
     http_certificate: str = ""
     """The path of the PEM certificate for non-loopback HTTP addresses. Empty means one from the
     cluster's CA. A relative path is relative to the node's directory."""
@@ -145,9 +146,8 @@ class NodeConfig:
     drain_s: int = 20
     """The most seconds that requests in flight get after that. An idle node does not wait."""
     gateway_port: int = 0
-    """The TCP port, on the host of `listen`, at which other nodes' gateways connect to this one. 0
-    means any free port. If it is blocked, requests are relayed through the nodes, which is
-    slower, and WebSockets and large uploads work only at their app's node."""
+    """A separate TCP port, on the host of `listen`, at which other nodes' gateways connect to this
+    one. It must be open to all nodes. 0 means that they use the port of `listen`."""
     models: str = ""
     """A directory that the node watches: it deploys the models in it, including those added later.
     A relative path is relative to the node's directory."""
@@ -306,7 +306,7 @@ def load_config(directory: Path) -> NodeConfig:
         raise no_node(directory) from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, InvalidArgument) as error:
         raise InvalidArgument(f"{path}: {error}") from None
-    known = {field.name: field.type for field in fields(NodeConfig)}
+    known = {field.name: str(field.type).removesuffix(" | None") for field in fields(NodeConfig)}
     for key, value in raw.items():
         if key not in known:
             raise InvalidArgument(f"{path}: unknown field {key!r}; the known fields are {', '.join(known)}")
@@ -361,8 +361,8 @@ def _parse(text: str) -> dict[str, Any]:
 
 
 def save_config(directory: Path, config: NodeConfig) -> None:
-    settings = asdict(config)
-    for name in ("http_require_keys", "labels", "gpus", "gpu_memory", "gpu_software", "cuda_packages"):
+    settings = {name: value for name, value in asdict(config).items() if value is not None}
+    for name in ("labels", "gpus", "gpu_memory", "gpu_software", "cuda_packages"):
         if not settings[name]:  # after a downgrade, an earlier release would refuse the file
             del settings[name]
     if config.model_network == "granted":  # likewise

@@ -31,6 +31,7 @@ from idunno.features.doctor.core.findings import Facts, SandboxTrial, TreeKernel
 from idunno.ipc.spawn import child_environment, ending
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import IDENTITY_FILE
+from idunno.node.gateway.keyless import keyless_findings
 
 TEST_BYTES: Final = 8 * 1024 * 1024
 PIECE_BYTES: Final = 2 * 1024 * 1024
@@ -44,7 +45,7 @@ PYTHON: Final = (sys.executable, "-P", "-m")
 
 
 def examine(directory: Path, config: NodeConfig) -> Facts:
-    from idunno.sandbox.child.confine import forbids_moves, why_not  # it needs ctypes
+    from idunno.sandbox.child.confine import forbids_moves, why_any_port, why_not  # it needs ctypes
 
     space = os.statvfs(directory)
     facts = Facts(
@@ -58,12 +59,14 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         shortage=shortage(),
         key_faults=list(_key_faults(directory)),
         sandbox_forbids_moves=config.sandbox and forbids_moves(),
+        access=keyless_findings(config),
         is_noexec=bool(space.f_flag & os.ST_NOEXEC),
     )
     with ThreadPoolExecutor(1) as pool:
         kernel = pool.submit(_tree_kernel)
         if config.sandbox and not why_not():
             facts.sandbox_trial = _try_sandbox(directory)
+            facts.sandbox_lacks_ports = config.model_network == "granted" and bool(why_any_port())
         facts.tree_kernel = kernel.result()
     try:
         facts.sync_ms, facts.write_mb_per_s = _test_disk(directory, is_full=facts.free_bytes < 16 * TEST_BYTES)

@@ -2,42 +2,68 @@
 # (docs/internals/decisions/0017-routing.md).
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+import socket
 from typing import Final
 
 import msgspec
 
 from idunno.base.errors import IdunnoError, PermissionDenied
 from idunno.gateway.control.messages import Invitation
-from idunno.node.directory.config import parse_address
+from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.system.context import NodeContext
-from idunno.wire.calls import Call, Empty, Method, Role
+from idunno.wire.calls import Call, Method, Role
 
 log = logging.getLogger("idunno.gateway")
 
-INVITE: Final = Method("gateway.invite", Empty, Invitation, Role.NODE, provisional=True)
+
+class AskInvitation(msgspec.Struct, frozen=True):
+    can_use_node_port: bool = False  # a gateway before 0.7.0 cannot
+
+
+INVITE: Final = Method("gateway.invite", AskInvitation, Invitation, Role.NODE, provisional=True)
 INVITE_S: Final = 3.0
+EXPECTED_S: Final = 30.0
+"""How long after an invitation the gateway gets connections: two steps of `doctor`, and a margin.
+At other times, strangers cannot take its descriptors."""
 
 
 class GatewayInvitations:
-    """`invite(name)` gets an invitation from this node's gateway for the node `name`."""
+    """Invitations to and from this node's gateway. `shares_port`: it is reached at the node's."""
 
-    def __init__(self, node: NodeContext, invite: Callable[[str], Awaitable[Invitation]]) -> None:
-        self._node, self._invite = node, invite
+    def __init__(self, node: NodeContext, gateway: GatewaySupervisor, *, shares_port: bool) -> None:
+        self._node, self._gateway, self._shares_port = node, gateway, shares_port
+        self._expected_until_s = 0.0
         node.server.register(INVITE, self._serve)
 
     async def fetch(self, name: str) -> Invitation:
         """The invitation has no port if the node is down."""
         try:
             node = self._node.machine.roster.resolve(name)
-            invitation = await self._node.peers.to(node.node).call(INVITE, Empty(), timeout_s=INVITE_S)
+            request = AskInvitation(can_use_node_port=True)
+            invitation = await self._node.peers.to(node.node).call(INVITE, request, timeout_s=INVITE_S)
         except IdunnoError as error:
             log.debug("no invitation to another gateway", extra={"node": name, "error": str(error)})
             return Invitation()
-        return msgspec.structs.replace(invitation, host=parse_address(node.address)[0])
+        return invitation.at(node.address)
 
-    async def _serve(self, call: Call[Empty]) -> Invitation:
+    async def for_check(self) -> Invitation:
+        """An invitation without a ticket, so that `doctor` replaces no link that is in use."""
+        await self._gateway.start_now()
+        return await self._invite("", at_node_port=self._shares_port)
+
+    def hand_over(self, connection: socket.socket) -> None:
+        """Give the gateway a connection that has arrived for it at the node's port."""
+        if asyncio.get_running_loop().time() < self._expected_until_s:
+            self._gateway.hand_over(connection)
+
+    async def _serve(self, call: Call[AskInvitation]) -> Invitation:
         if call.peer.node is None:
             raise PermissionDenied("only the gateways of nodes are invited")
-        return await self._invite(self._node.machine.roster.name(call.peer.node))
+        name = self._node.machine.roster.name(call.peer.node)
+        return await self._invite(name, at_node_port=self._shares_port and call.request.can_use_node_port)
+
+    async def _invite(self, name: str, *, at_node_port: bool) -> Invitation:
+        self._expected_until_s = asyncio.get_running_loop().time() + EXPECTED_S
+        return await self._gateway.stats.invitation(name, at_node_port=at_node_port)

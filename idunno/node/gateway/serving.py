@@ -24,6 +24,7 @@ from idunno.node.gateway.app_addresses import AppAddresses
 from idunno.node.gateway.applications import AllStats
 from idunno.node.gateway.certificate import HttpCertificate
 from idunno.node.gateway.invitations import GatewayInvitations
+from idunno.node.gateway.keyless import keyless_problem
 from idunno.node.gateway.predictions import RpcPredictions
 from idunno.node.gateway.probes import why_silent
 from idunno.node.gateway.readiness import readiness_of
@@ -64,21 +65,23 @@ class Serving:
             platform.spawn_gateway,
             relay=lambda batch, data: self._relay.submit(batch, data),
             user_calls=UserCalls(node.id, node.cluster, node.server.serve_socket),
-            get_invitation=lambda other: invitations.fetch(other),
+            get_invitation=lambda other: self.invitations.fetch(other),
             on_demand=agent.report_demand,
             store=FileClient(lambda: node.peers.to(node.id), offload=node.offload, rng=node.rng),
             pair=platform.packet_pair,
         )
         self.stats = self.gateway.stats
-        invitations = GatewayInvitations(node, self.stats.invitation)
+        self.shares_port = platform.passes_sockets and not config.gateway_port
+        self.invitations = GatewayInvitations(node, self.gateway, shares_port=self.shares_port)
         self._relay = Relay(node, self.gateway, wake=agent.wake)
         RpcPredictions(node, self.gateway, self.gateway.rpcs)
         self.take_pairs = AllStats(node, self.gateway.rpcs).take_pairs
         RouteUpdates(node, self.gateway.sync)
         node.applier.subscribe(self.gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
-    async def start(self) -> None:
-        """Raises Conflict if a port is taken, and InvalidArgument for a bad certificate."""
+    async def start(self, node_host: str) -> None:
+        """`node_host`: where the node's own port is bound. Raises Conflict if a port is taken, and
+        InvalidArgument for a bad certificate."""
         config = self._config
         protocols = [one.protocol for one in http_addresses(config.http)]
         if GRPC in protocols and find_spec("h2") is None:
@@ -92,7 +95,7 @@ class Serving:
                 entry.protocol,
                 is_open(one) and not entry.is_plain,
                 page_origins,
-                config.http_require_keys,
+                bool(config.http_require_keys),
                 entry.public,
                 config.http_trusted_proxies,
             )
@@ -112,7 +115,7 @@ class Serving:
             if not certificate:
                 certificate, key = await self._certificate.start([*names, *self._hosts()]), self._key
             _check_certificate(certificate, key)
-        peer_address = parse_address(config.listen)[0], config.gateway_port
+        peer_address = node_host, config.gateway_port
         own_names = sorted({name.lower().rstrip(".") for name in [*names, *self._hosts()]})
         served_at = dict(zip(addresses(sockets), configs, strict=True))
         self._apps = AppAddresses(config.name, self._node.machine, self.gateway.route, own_names, served_at)
@@ -142,8 +145,11 @@ class Serving:
         return [] if self._apps is None else self._apps.warnings()
 
     def problems(self) -> list[Attention]:
-        """Those of the public addresses and host names of web apps."""
-        return list(self._apps.problems()) if self._apps is not None and self.gateway.is_caught_up else []
+        """Those of the public addresses and host names of web apps, and of proxies."""
+        found = list(self._apps.problems()) if self._apps is not None and self.gateway.is_caught_up else []
+        if self.gateway.has_served_keyless and self._config.http_require_keys is None:
+            found.append(keyless_problem(self._config.name))
+        return found
 
     async def turn_unready(self) -> None:
         """Report that the node stops, and go on serving until load balancers have noticed."""

@@ -12,6 +12,7 @@ from typing import Final
 from idunno.base.errors import Conflict
 from idunno.base.os_errors import reason
 from idunno.node.directory.config import CONFIG_FILE, HttpAddress, http_addresses
+from idunno.node.system.bind_host import bind_host
 from idunno.sandbox.host.port_claims import KEYLESS, PortClaimed, claimed
 
 log = logging.getLogger("idunno.gateway")
@@ -56,6 +57,8 @@ def is_open(listener: socket.socket) -> bool:
 
 def _listen(address: HttpAddress, claims: ExitStack | None) -> socket.socket:
     host, first, or_next = address[:3]
+    if not address.public:  # one without keys reaches further networks only if that is written out
+        host = bind_host(host)
     # 0: any free port. A node must not fail for a port that nobody has chosen.
     for port in [*range(first, min(first + TRIED, 65536)), 0] if or_next else [first]:
         listener = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)

@@ -35,9 +35,9 @@ class GatewayStats:
         """The versions that fail its requests. None: the gateway does not respond."""
         return (await self._call(GetStats(next(self._numbers), health=True))).failing
 
-    async def invitation(self, node: str) -> Invitation:
+    async def invitation(self, node: str, *, at_node_port: bool) -> Invitation:
         """An invitation for the gateway of `node`."""
-        return (await self._call(Invite(next(self._numbers), node))).invitation
+        return (await self._call(Invite(next(self._numbers), node, at_node_port))).invitation
 
     def receive(self, response: ControlResponse) -> None:
         waiting = self._waiting.get(response.id)

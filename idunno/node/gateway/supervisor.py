@@ -42,9 +42,11 @@ from idunno.gateway.control.messages import (
     Invitation,
     Invited,
     Kept,
+    KeylessCaller,
     KeyUsed,
     Listen,
     LogLine,
+    PeerConnected,
     Predict,
     Predicted,
     Readiness,
@@ -128,6 +130,8 @@ class GatewaySupervisor:
         self.on_failed_requests: Callable[[bytes], None] = lambda batch: None
         self.on_kept: Callable[[str, bytes], None] = lambda model, chunk: None
         """Gets the responses of tracked models."""
+        self.has_served_keyless = False
+        """Whether any gateway of this run has served another machine without a key."""
         self._tasks = Tasks()
         self._unsent_models: dict[str, None] = {}
         self._unsent_applications: dict[str, None] = {}
@@ -156,6 +160,15 @@ class GatewaySupervisor:
         if self._machine.registry.models() or self._machine.applications.each():
             self._start_ahead()
         self._tasks.begin(self._keep_running(), "gateway")
+
+    async def start_now(self, timeout_s: float = START_S) -> None:
+        """Start the first gateway, if there has been none, and wait for it up to `timeout_s`."""
+        self._start_requested.set()
+        await is_set_within(self._has_started, timeout_s)
+
+    def hand_over(self, connection: socket.socket) -> None:
+        """Send the gateway another gateway's connection. Without room, that one connects again."""
+        self._send(PeerConnected(), (), [connection.fileno()])
 
     def caught_up(self) -> None:
         """The state machine has every change that was acknowledged before this node started."""
@@ -236,8 +249,7 @@ class GatewaySupervisor:
         """Send a batch to a process of this node. Raises Exhausted, NotReady, DeadlineExceeded."""
         self.check_caught_up()
         if not (self.starts_ahead or self._has_started.is_set() or self._stopping.is_set()):
-            self._start_requested.set()
-            await is_set_within(self._has_started, min(START_S, timeout_s))
+            await self.start_now(min(START_S, timeout_s))
         model = batch.model
         # A stream stays here. `wake` is a second round: no other node had the model loaded.
         if self._stopping.is_set() and not (batch.node or batch.wake):
@@ -501,6 +513,8 @@ class GatewaySupervisor:
                 self._keys_due |= self._user_calls.is_misjudged(used)
                 self._sync_soon()
                 self._tasks.begin(self._user_calls.save_use(used), "use of a key")
+            case KeylessCaller():
+                self.has_served_keyless = True
             case RpcResponse() as rpc_response:
                 self.rpcs.receive(rpc_response, bytes(packet.data))
             case Predict() as batch:

@@ -20,6 +20,7 @@ from idunno.base.os_errors import reason
 from idunno.coordinator.messages import CHECK_ADDRESS, CheckAddress, CheckAddressResponse
 from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.directory.config import parse_address
+from idunno.node.system.bind_host import bind_host
 from idunno.wire.calls import Call, Caller, Registrar, Role
 from idunno.wire.sockets import open_udp, serve_tcp
 
@@ -122,7 +123,7 @@ async def check_reachable(cluster: Caller, *, token: str, listen: str, address: 
     Raises Unavailable, which says what fails.
     """
     host, port = parse_address(listen)
-    async with echoing(host, port, nonce):
+    async with echoing(await asyncio.to_thread(bind_host, host), port, nonce):
         found = await cluster.call(CHECK_ADDRESS, CheckAddress(token, address, nonce), timeout_s=4 * TRY_S)
     if found.tcp and found.udp:
         raise Unavailable(

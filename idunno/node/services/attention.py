@@ -46,6 +46,7 @@ KINDS: Final = {
     "volume-copy": ("volumes cannot be copied", "idunno volume ls"),
     "public-address": ("apps have a public address that refuses all requests", "idunno models"),
     "host-name": ("host names do not lead to their apps", "idunno config --help"),
+    "keyless-access": ("machines serve others without a key", "idunno docs access"),
     "application": ("applications lack a model", "idunno app ls"),
     "rollback": ("canaries were rolled back", "idunno models"),
     "drift": ("models have drifted", "idunno drift --help"),

@@ -60,6 +60,8 @@ class Facts(msgspec.Struct, kw_only=True):
     http_certificate_days: float | None = None  # until it expires
     http: dict[str, str] = {}  # why each address gives no response; "" if it gives one
     sandbox_forbids_moves: bool = False
+    sandbox_lacks_ports: bool = False  # it works, but this kernel cannot limit its ports
+    access: list[Finding] = []
     sandbox_trial: SandboxTrial | None = None  # None: it has no sandbox, or is older than 0.5.0
     is_noexec: bool = False  # the mount of its directory
     tree_kernel: TreeKernel | None = None  # None: a release without one
@@ -97,6 +99,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
     sandboxed = [one.node for one in machines if one.sandbox_trial is not None]
     return [
         *(each(_http) or (_ok("http", f"{addresses} of {addresses} addresses respond") if addresses else ())),
+        *each(lambda one: one.access),
         *(each(_space) or _ok("disk space", f"at least {_gb(min(one.free_bytes for one in machines))} are free")),
         *(each(_speed) or _ok("disk speed", speed)),
         *(each(_files) or _ok("file limits", f"a node may open {min(one.files_max for one in machines):,} files")),
@@ -161,6 +164,9 @@ def _sandbox(one: Facts) -> Iterator[Finding]:
     if one.is_noexec:
         text = "its directory is mounted noexec, so models cannot load compiled packages of their own"
         yield Finding("sandbox", "warning", text, "move the directory, or mount it with `exec`", one.node)
+    if one.sandbox_lacks_ports:
+        text = "it works, but before Linux 6.7 it cannot give a model the ports of `--network`"
+        yield Finding("sandbox", "warning", text, "deploy apps that need a network with `--container`", one.node)
     if one.sandbox_forbids_moves:
         text = "on its kernel, models and trainings cannot move files between folders, as saving a SavedModel does"
         yield Finding("sandbox", "warning", text, "if they need to, install Linux 5.19 or later", one.node)

@@ -1,0 +1,85 @@
+"""A TLS port that also takes the connections of gateways (decision 17).
+
+A gateway sends GATEWAY_MARK before its own handshake. Its connection is then passed on as a socket,
+so none of its traffic goes through this process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable
+from typing import Final, cast
+
+from idunno.base.os_errors import reason
+from idunno.base.tasks import Tasks
+
+log = logging.getLogger("idunno.wire")
+
+GATEWAY_MARK: Final = b"\x01"
+"""No TLS handshake or HTTP request begins with it."""
+
+
+class SharedPort(asyncio.Protocol):
+    """The protocol of all new connections at the port, which sorts them by their first byte.
+
+    `serve` gets a socket that nothing has been read from, and owns it. `hand_over` borrows that of
+    a gateway. A connection that is silent for `timeout_s` is closed.
+    """
+
+    def __init__(
+        self,
+        serve: Callable[[socket.socket], Awaitable[object]],
+        hand_over: Callable[[socket.socket], None],
+        timeout_s: float,
+    ) -> None:
+        self._serve, self._hand_over, self._timeout_s = serve, hand_over, timeout_s
+        self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._handshakes = Tasks()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Take the socket from its transport, which cannot read a byte without consuming it."""
+        try:
+            connection = transport.get_extra_info("socket").dup()
+        except OSError as error:
+            log.debug("connection not accepted", extra={"error": reason(error)})
+            return
+        finally:
+            cast(asyncio.Transport, transport).abort()
+        loop = asyncio.get_running_loop()
+        self._silent[connection] = loop.call_later(self._timeout_s, self._drop, connection)
+        loop.add_reader(connection.fileno(), self._sort, connection)
+
+    async def close(self) -> None:
+        for connection in list(self._silent):
+            self._drop(connection)
+        await self._handshakes.end()
+
+    def _sort(self, connection: socket.socket) -> None:
+        self._stop_waiting(connection)
+        try:
+            first = connection.recv(1, socket.MSG_PEEK)
+            if first == GATEWAY_MARK:
+                connection.recv(1)
+                self._hand_over(connection)
+            elif first:
+                self._handshakes.begin(self._shake_hands(connection), "handshake")
+                return
+        except OSError as error:
+            log.debug("connection lost before its handshake", extra={"error": reason(error)})
+        connection.close()
+
+    async def _shake_hands(self, connection: socket.socket) -> None:
+        try:
+            await self._serve(connection)
+        except OSError as error:
+            log.debug("handshake failed", extra={"error": reason(error)})
+
+    def _drop(self, connection: socket.socket) -> None:
+        self._stop_waiting(connection)
+        connection.close()
+
+    def _stop_waiting(self, connection: socket.socket) -> None:
+        self._silent.pop(connection).cancel()
+        asyncio.get_running_loop().remove_reader(connection.fileno())
