@@ -31,6 +31,7 @@ from idunno.features.doctor.core.findings import Facts, SandboxTrial, TreeKernel
 from idunno.ipc.spawn import child_environment, ending
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import IDENTITY_FILE
+from idunno.node.directory.unit_findings import unit_findings
 from idunno.node.gateway.keyless import keyless_findings
 
 TEST_BYTES: Final = 8 * 1024 * 1024
@@ -60,6 +61,7 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         key_faults=list(_key_faults(directory)),
         sandbox_forbids_moves=config.sandbox and forbids_moves(),
         access=keyless_findings(config),
+        service=unit_findings(directory, config.name),
         is_noexec=bool(space.f_flag & os.ST_NOEXEC),
     )
     with ThreadPoolExecutor(1) as pool:

@@ -63,6 +63,7 @@ class Facts(msgspec.Struct, kw_only=True):
     sandbox_lacks_ports: bool = False  # it works, but this kernel cannot limit its ports
     access: list[Finding] = []
     sandbox_trial: SandboxTrial | None = None  # None: it has no sandbox, or is older than 0.5.0
+    service: list[Finding] = []  # about its systemd unit
     is_noexec: bool = False  # the mount of its directory
     tree_kernel: TreeKernel | None = None  # None: a release without one
 
@@ -100,6 +101,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
     return [
         *(each(_http) or (_ok("http", f"{addresses} of {addresses} addresses respond") if addresses else ())),
         *each(lambda one: one.access),
+        *each(lambda one: one.service),
         *(each(_space) or _ok("disk space", f"at least {_gb(min(one.free_bytes for one in machines))} are free")),
         *(each(_speed) or _ok("disk speed", speed)),
         *(each(_files) or _ok("file limits", f"a node may open {min(one.files_max for one in machines):,} files")),
