@@ -49,6 +49,13 @@ DIGESTS_8 = {
     2000: "2a28a185cb57f0c62719fe72ed75af45fb0c88b0004cf04ed08a188d33a58bfa",
     3000: "58052cd0eb8c717eba226dadbbfafc57be94c3b4627ffc2b7ce032684fefa8fc",
 }
+LOG_9 = LOG.with_name("version-9.log.xz")
+"""A random history by release 0.6.0, up to version 9."""
+DIGESTS_9 = {
+    1000: "f1d36f5ca6cc8ac894ebb458daf9bd3c4d4784255d771e78cd295d5590dbcab9",
+    2000: "5d3f8b3eb226102fd49c39e434b16c50fbdf02dd83e9943412dd5d9c2918e3d4",
+    3000: "e1ad1b976b3eee37ebba987660bd1eebe1fe2ac011e1023e37a5e9c40441ce1d",
+}
 
 
 def _log(path: Path = LOG) -> list[bytes]:
@@ -57,8 +64,8 @@ def _log(path: Path = LOG) -> list[bytes]:
 
 @pytest.mark.parametrize(
     ("path", "digests", "version"),
-    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7), (LOG_8, DIGESTS_8, 8)],
-    ids=["4", "6", "7", "8"],
+    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7), (LOG_8, DIGESTS_8, 8), (LOG_9, DIGESTS_9, 9)],
+    ids=["4", "6", "7", "8", "9"],
 )
 def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:
     whole, restored = ClusterStateMachine(), ClusterStateMachine()
