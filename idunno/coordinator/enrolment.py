@@ -55,7 +55,7 @@ class Enrolment:
         record = (await self._coordinator.read(timeout_s)).roster.token(parsed.token_id)
         known = record.secret_hash if record is not None else bytes(32)
         if not hmac.compare_digest(hash_secret(parsed.secret), known) or record is None:
-            raise Unauthenticated("this token is not known here; ask an admin for `idunno token new`")
+            raise Unauthenticated("this token is not known here; ask an admin for `idunno token new --role ROLE`")
         if record.revoked or record.expires_ms <= self._coordinator.now_ms():
             how = "was revoked" if record.revoked else "has expired"
             raise Unauthenticated(

@@ -56,7 +56,9 @@ def parse_token(text: str) -> ParsedToken:
             "this is a key for HTTP: to log in or join, get a token from `idunno token new --role ROLE`"
         )
     if not plain.startswith(PREFIX):
-        raise InvalidArgument(f"a token begins with {PREFIX!r}: copy it whole, or make one with `idunno token new`")
+        raise InvalidArgument(
+            f"a token begins with {PREFIX!r}: copy it whole, or make one with `idunno token new --role ROLE`"
+        )
     try:
         content = base64.b32decode(plain.removeprefix(PREFIX).encode("ascii"), casefold=True)
     except (binascii.Error, UnicodeEncodeError):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +14,8 @@ import msgspec
 from idunno.base.errors import Conflict, IdunnoError, Unavailable
 from idunno.cli.common import running
 from idunno.node.directory.config import parse_address
+from idunno.node.services.address_check import Unreachable
+from idunno.node.system.bind_host import bind_host
 
 TOKEN_S: Final = 600.0
 """How long the token is valid. It is used at once."""
@@ -78,6 +81,16 @@ def _running() -> Path:
     return next(iter(first.values()))
 
 
+def join_at_open_port(member: str, join_at: Callable[[str], dict[str, str]]) -> dict[str, str]:
+    """Join at a free port, since a machine may have several nodes. If a firewall blocks that, take
+    the port of `member`, which the manual says to open. Raises IdunnoError."""
+    address = free_address(member)
+    try:
+        return join_at(address)
+    except Unreachable:
+        return join_at(f"{address.rpartition(':')[0]}:{parse_address(member)[1]}")
+
+
 def free_address(member: str) -> str:
     """This machine as `member` (HOST:PORT) sees it, with a free port. Raises Unavailable."""
     try:
@@ -85,13 +98,16 @@ def free_address(member: str) -> str:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect(address)  # sends nothing: the system only chooses the route, and so our address
             host = probe.getsockname()[0]
+        name = parse_address(member)[0]
+        is_own_name = bind_host(name) != name  # then `host` is loopback, which other members cannot reach
+        shown = name if is_own_name else f"[{host}]" if ":" in host else host
         for _ in range(PORTS_MAX):
             with socket.socket(family, socket.SOCK_STREAM) as tcp, socket.socket(family, socket.SOCK_DGRAM) as udp:
                 tcp.bind((host, 0))
                 port = tcp.getsockname()[1]
                 with contextlib.suppress(OSError):  # the port is in use for UDP
                     udp.bind((host, port))
-                    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+                    return f"{shown}:{port}"
     except OSError as error:
         raise Unavailable(
             f"this machine has no route to {member} ({error.strerror}): give --listen HOST:PORT"

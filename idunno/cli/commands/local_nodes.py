@@ -6,6 +6,7 @@ import re
 import shlex
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -13,6 +14,7 @@ from urllib.parse import urlsplit
 import click
 
 from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.ids import parse_address
 from idunno.base.text import document_text
 from idunno.cli.common import render, running
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, repeated, settings, stated, together
@@ -259,6 +261,7 @@ def init(
 ) -> None:
     """Create a cluster and its first node's directory, and print a token for joining it."""
     from idunno.node.admin import init_and_join
+    from idunno.node.system.bind_host import is_loopback
 
     path, given = Path(directory).absolute(), {key: value for key, value in options.items() if value}
     if exist_ok and _report_existing(path):
@@ -267,10 +270,27 @@ def init(
 
     def show() -> None:
         click.echo(response["token"])
-        note(f"start it with `idunno node run --dir {shlex.quote(directory)}`; others join with")
-        note(f"  idunno join {advertise or listen} --token TOKEN --dir DIR --listen HOST:PORT")
+        host, port = parse_address(response["address"])
+        others, their_port = ("other nodes of this machine", "PORT") if is_loopback(host) else ("other machines", port)
+        note(f"start it with `idunno node run --dir {shlex.quote(directory)}`; {others} join with")
+        note(f"  idunno join {shlex.quote(response['address'])} --token TOKEN --dir DIR --listen HOST:{their_port}")
+        _say_how_to_reach(path, response["address"])
 
     result(response, show)
+
+
+def _say_how_to_reach(directory: Path, address: str) -> None:
+    """What other machines and this user's commands need, to reach a new node."""
+    from idunno.node.system.bind_host import bind_host, is_loopback
+
+    host, port = parse_address(address)
+    if bind_host(host) != host:
+        note(f"here, {host} resolves to a local address: other machines must resolve it to one that they reach")
+    if not is_loopback(host):
+        note(f"keep port {port} open to all nodes, for TCP and UDP, and over TCP to the machines of users")
+    with suppress(InvalidArgument):  # a user without a home has to name the cluster anyway
+        if export := _how_to_reach(directory):
+            note(f"for other commands to find it: `{export}`")
 
 
 @command(
@@ -288,7 +308,10 @@ def init(
 )
 @new_directory_option
 @click.option(
-    "--listen", type=TEXT, metavar="HOST:PORT", help="The address to listen on, for TCP and UDP. [default: a free port]"
+    "--listen",
+    type=TEXT,
+    metavar="HOST:PORT",
+    help="The address to listen on, for TCP and UDP. [default: a free port, or that of ADDRESS behind a firewall]",
 )
 @new_node_options
 @click.option(
@@ -311,7 +334,7 @@ def join(
     whose nodes run on this machine. ADDRESS may also be the directory of one of them. None of these
     needs a token.
     """
-    from idunno.cli.commands.local_join import end_token, find_local_node, free_address
+    from idunno.cli.commands.local_join import end_token, find_local_node, join_at_open_port
     from idunno.node.admin import init_and_join, local_ports
 
     given = {key: value for key, value in options.items() if value}
@@ -336,13 +359,18 @@ def join(
             return
         if beside is not None and "http" not in given:
             given["http"] = str(next(local_ports.free_addresses(())))  # not that of a neighbour
-        response = init_and_join.join(
-            address, token, path, listen or free_address(address), name, advertise or "", **given
-        )
+        join_at = partial(init_and_join.join, address, token, path, name=name, advertise=advertise or "", **given)
+        response = join_at(listen) if listen else join_at_open_port(address, join_at)
     finally:
         if beside is not None:
             end_token(where, beside)
-    result(response, f"{response['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`")
+
+    def show() -> None:
+        click.echo(f"{response['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`")
+        if beside is None:
+            _say_how_to_reach(path, response["address"])
+
+    result(response, show)
 
 
 def _read_token() -> str:
@@ -388,6 +416,10 @@ def node_run(ctx: click.Context, directory: str, seed: str | None, shell: bool) 
     """Run a node in the foreground. Ctrl-C stops it: it gives its tasks back, and keeps its data
     and membership."""
     path = Path(directory).absolute()
+    if shell:
+        from idunno.cli.commands.node_shell import let_commands_find
+
+        let_commands_find(path)
     if shell and can_ask() and not running.in_shell:
         from idunno.cli.commands.node_shell import run_with_shell
 

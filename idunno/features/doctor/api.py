@@ -11,8 +11,9 @@ from idunno.wire.calls import Empty, Method, Role
 
 class Finding(msgspec.Struct, AsDataclass, frozen=True):
     check: str
-    """nodes | ports | links | clocks | http | disk space | disk speed | file limits | versions |
-    certificates | sandbox | tree kernel | locations | gpus | containers | zones"""
+    """nodes | ports | links | gateway links | clocks | http | access | disk space | disk speed |
+    file limits | versions | certificates | sandbox | tree kernel | locations | gpus | containers |
+    zones"""
     level: str  # ok | warning | problem
     text: str
     next: str = ""  # what to do

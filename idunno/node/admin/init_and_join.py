@@ -147,7 +147,7 @@ def join(
     **settings: Any,
 ) -> dict[str, str]:
     """Make `directory` a member of the cluster at `address`. Returns {cluster, node, name,
-    directory}."""
+    address, directory}."""
     config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, **settings)
     check_empty(directory)
     newcomer, ca_pem, response = run_async(enroll(address, token, directory, config))
@@ -157,7 +157,8 @@ def join(
     run_async(create_log(directory, None))
     write_identity(directory, Identity(1, response.cluster, newcomer.node))
     (directory / JOINING_FILE).unlink()
-    return {"cluster": response.cluster, "node": newcomer.node, "name": config.name, "directory": str(directory)}
+    made = {"cluster": response.cluster, "node": newcomer.node, "name": config.name}
+    return {**made, "address": config.address, "directory": str(directory)}
 
 
 def existing(directory: Path, token: str | None) -> dict[str, str] | None:

@@ -31,6 +31,10 @@ packet."""
 UDP_AGAIN_S: Final = 0.5
 
 
+class Unreachable(Unavailable):
+    """The cluster cannot connect to a new node at its address."""
+
+
 class _Echo(asyncio.Protocol):
     """The new node's end over TCP."""
 
@@ -126,13 +130,13 @@ async def check_reachable(cluster: Caller, *, token: str, listen: str, address: 
     async with echoing(await asyncio.to_thread(bind_host, host), port, nonce):
         found = await cluster.call(CHECK_ADDRESS, CheckAddress(token, address, nonce), timeout_s=4 * TRY_S)
     if found.tcp and found.udp:
-        raise Unavailable(
+        raise Unreachable(
             f"the cluster cannot reach this machine at {address}, neither over TCP ({found.tcp}) nor over UDP ({found.udp}): "
             "open the port in the firewall, or specify the address that others see with --advertise"
         )
     for failed, why, works in (("TCP", found.tcp, "UDP"), ("UDP", found.udp, "TCP")):
         if why:
-            raise Unavailable(
+            raise Unreachable(
                 f"the cluster reaches this machine at {address} over {works}, but not over {failed} ({why}): "
                 f"open the port for {failed} in the firewall, or map it for both"
             )
