@@ -62,7 +62,7 @@ def make_tree():
 
 def make_ssh_config(folder):
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / "key")
-    (folder / "known_hosts").write_text(f"{SUBNET}.* {(TREE / 'etc/ssh/ssh_host_ed25519_key.pub').read_text()}")
+    (folder / "known_hosts").write_text(f"{SUBNET}.*,? {(TREE / 'etc/ssh/ssh_host_ed25519_key.pub').read_text()}")
     (folder / "ssh_config").write_text(
         f"User admin\nIdentityFile {folder}/key\nIdentityAgent none\nBatchMode yes\n"
         f"UserKnownHostsFile {folder}/known_hosts\nUpdateHostKeys no\n"
@@ -83,13 +83,18 @@ class Host:
         for part in ("upper/etc", "work", "root"):
             (self._folder / part).mkdir(parents=True)
         (self._folder / "upper/etc/hostname").write_text(self.name)
-        (self._folder / "upper/etc/hosts").write_text(f"127.0.0.1 localhost {self.name}\n")
+        (self._folder / "upper/etc/hosts").write_text(self._hosts_file())
         run("ip", "netns", "add", self._space)
         link = f"link add to-{self.name} type veth peer name eth0 netns {self._space}"
         ip(self.network.hub, link, f"link set to-{self.name} master bridge0 up")
         ip(self._space, f"addr add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up")
         self.power_on()
         return self
+
+    def _hosts_file(self):
+        """As Debian writes it, with the other hosts that tests may add."""
+        others = "".join(f"{SUBNET}.{ord(name)} {name}\n" for name in "abcd" if name != self.name)
+        return f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n{others}"
 
     def __exit__(self, *_):
         self.power_off()

@@ -59,7 +59,8 @@ def write_model(folder):
 class Site:
     """Hosts, their inventory, and the machine that runs Ansible."""
 
-    def __init__(self, stack, folder, wheel):
+    def __init__(self, stack, folder, wheel, *, by_name=True):
+        self._by_name = by_name
         self.folder, self.hosts, self._stack, self._runs = folder, {}, stack, count()
         self.network = stack.enter_context(Network(folder))
         make_ssh_config(folder)
@@ -77,14 +78,14 @@ class Site:
         shared = {"/srv/wheels": WHEELS, "/opt/python3.12": PYTHON, "/srv/files": self.folder / "files"}
         for name in names:
             self.hosts[name] = self._stack.enter_context(Host(self.network, name, ord(name), shared))
+            self.network.resolve({name: self.hosts[name].address})
             self.hosts[name].wait_for_ssh()
 
     @contextmanager
     def playing(self, *words, order=None, **variables):
-        hosts = {
-            name: {"ansible_host": self.hosts[name].address, "idunno_zone": f"rack {name}"}
-            for name in order or self.hosts
-        }
+        hosts = {name: {"idunno_zone": f"rack {name}"} for name in order or self.hosts}
+        for name in () if self._by_name else hosts:
+            hosts[name]["ansible_host"] = self.hosts[name].address
         inventory, log = self.folder / "inventory.json", self.folder / f"run-{next(self._runs)}.log"
         inventory.write_text(json.dumps({"idunno": {"hosts": hosts, "vars": self.variables | variables}}))
         settings = {
@@ -139,7 +140,7 @@ class Site:
             with closing(http.client.HTTPConnection(host.address, 8000)) as connection, suppress(OSError):
                 plain = self.network.connect(host.address, 8000)
                 plain.settimeout(60)
-                connection.sock = context.wrap_socket(plain, server_hostname=host.address)
+                connection.sock = context.wrap_socket(plain, server_hostname=host.name)
                 connection.request("POST" if body else "GET", path, body, {"Authorization": f"Bearer {key}"})
                 response = connection.getresponse()
                 return 200 if response.status == 200 else (host.name, response.status, response.read())
@@ -280,7 +281,7 @@ def test_a_cluster_of_the_previous_release_is_taken_over_and_can_go_back_until_i
     run("git", "clone", "--no-checkout", TOP, source)
     run("git", "-C", source, "checkout", PREVIOUS_COMMIT)
     with ExitStack() as stack:
-        site = Site(stack, tmp_path_factory.mktemp("site"), wheel)
+        site = Site(stack, tmp_path_factory.mktemp("site"), wheel, by_name=False)
         previous, first, verb = build_wheel(source, site.folder / "files"), site.hosts["a"], ["init"]
         for host in site.hosts.values():
             host.sudo("sh", "-c", "useradd -rm -d /var/lib/idunno idunno && python3 -m venv /opt/old")

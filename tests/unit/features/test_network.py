@@ -11,6 +11,7 @@ from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound,
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.ipc.control import Load
 from idunno.models.hosted.access import PORTS_MAX, PORTS_VARIABLE, Access
+from idunno.models.hosted.needs import Needs
 from idunno.node.gateway.sockets import listen
 from idunno.runner.interface.network_errors import network_hint
 from idunno.runner.main import _where_it_recurs
@@ -45,8 +46,8 @@ def test_a_wrong_grant_is_refused(name, ports, actor, error):
         team_world().do(c.GrantPorts(name, ports), actor)
 
 
-def opened(port=5432, setting="granted", unlimited="", kind="python", *, is_admin=True):
-    assignment = Assignment("m", 1, kind, [], access=Access(ports=(port,)))
+def opened(port=5432, setting="granted", unlimited="", kind="python", *, is_admin=True, container=""):
+    assignment = Assignment("m", 1, kind, [], access=Access(ports=(port,)), needs=Needs(container=container))
     return GrantedNetwork(setting, unlimited, {}).opened(assignment, assignment.access.ports, is_admin=is_admin)
 
 
@@ -54,6 +55,7 @@ def opened(port=5432, setting="granted", unlimited="", kind="python", *, is_admi
     "case",
     [
         {"setting": "off"},
+        {"setting": "off", "container": "amd64"},
         {"unlimited": "old"},
         {"unlimited": "old", "setting": "trusted", "is_admin": False},
         {"kind": "gguf"},
@@ -63,6 +65,12 @@ def opened(port=5432, setting="granted", unlimited="", kind="python", *, is_admi
 def test_a_node_refuses_what_it_must_not_or_cannot_limit(case):
     with pytest.raises(ModelFailed), opened(**case):
         pass
+
+
+@pytest.mark.parametrize("setting", ["granted", "trusted"])
+def test_anyones_container_gets_exactly_its_ports_on_an_old_kernel(setting):
+    with opened(setting=setting, unlimited="old", is_admin=False, container="amd64") as network:
+        assert network.ports == (5432, 53)
 
 
 def test_trust_opens_all_ports_only_where_they_cannot_be_limited():

@@ -195,13 +195,16 @@ def cluster(name: str) -> Cluster:
 
 @contextlib.asynccontextmanager
 async def serving_tls(
-    home: Cluster, roster: dict[bytes | None, Peer] | None = None, limits: Limits | None = None
+    home: Cluster,
+    roster: dict[bytes | None, Peer] | None = None,
+    limits: Limits | None = None,
+    hand_over=lambda connection: None,
 ) -> AsyncIterator[tuple[int, Server, Story]]:
     """A TLS server on a free loopback port, as the cluster's first node."""
     peers = home.peers() if roster is None else roster
     server = Server(peers.get, name="n1", limits=limits)
     story = register(server)
-    port = await server.listen_tcp("127.0.0.1", 0, home.server_context())
+    port = await server.listen_tcp("127.0.0.1", 0, home.server_context(), hand_over)
     try:
         yield port, server, story
     finally:

@@ -356,5 +356,5 @@ def test_a_new_gateway_ends_the_tunnels_of_the_last(site):
 def test_a_missing_link_is_named(site, monkeypatch):
     monkeypatch.setattr(outbound, "LINK_S", 0.05)
     monkeypatch.setattr("idunno.runner.web.tunnels.UNCLAIMED_S", 0.1)
-    assert "`gateway_port`" in site.refusal().partition("502")[2]
-    assert "`gateway_port`" in upload(site.port, "/web/m/", 2)[1]
+    assert "`idunno doctor`" in site.refusal().partition("502")[2]
+    assert "`idunno doctor`" in upload(site.port, "/web/m/", 2)[1]

@@ -26,7 +26,7 @@ class Front:
         self.backend.routes["shop"] = replace(route, model="shop", public_owners=("ana", "bea"), signature=signature)
         self.keys.change([Key("k", hash_key(KEY.encode()), "ben", "user", 3, ("predict",), ("shop",))])
         self.service = InferenceService(self.backend, lambda: 0.0)
-        self.hosts = HostNames(names)
+        self.hosts, self.reports = HostNames(names), []
         self.server = HttpServer(
             self.backend,
             lambda: 0.0,
@@ -35,6 +35,7 @@ class Front:
             address=address,
             service=self.service,
             keys=self.keys,
+            report_keyless=lambda: self.reports.append("keyless"),
         )
         self.site = self.server._site
         self.root = "" if address.protocol else "/web/shop"

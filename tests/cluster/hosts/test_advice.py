@@ -1,0 +1,111 @@
+"""From empty machines to a first remote request. Each step does only what a message has said."""
+
+import json
+import re
+
+import pytest
+
+from tests.cluster.harness import TOP, until
+from tests.cluster.hosts.site import advice, documented_port, form_cluster, machines
+
+pytestmark = pytest.mark.cluster
+ROW = "'[5.1, 3.5, 1.4, 0.2]'"
+
+
+def faults(machine, *checks):
+    findings = json.loads(machine.run("idunno doctor --json"))["findings"]
+    assert set(checks) <= {one["check"] for one in findings}
+    return [one for one in findings if one["check"] in checks and one["level"] != "ok"]
+
+
+def test_the_messages_lead_to_a_cluster_behind_firewalls():
+    with machines("ml-a", "ml-b", "ml-c") as (a, b, c):
+        init = "idunno init --dir node --name a --listen 0.0.0.0:7400"
+        made = a.attempt(f"{init} {advice(a.refusal(init), '--advertise', HOST='ml-a', PORT='7400')}")
+        token, port = made.stdout.strip(), int(re.search(r"port (\d+)", made.stderr)[1])
+        assert port == documented_port()
+        a.open_port(port)
+        a.start(advice(made.stderr, "idunno node run"))
+        a.profile = advice(a.refusal("idunno members"), "export")
+        assert a.profile == advice(made.stderr, "export")
+
+        join = advice(made.stderr, "idunno join", TOKEN=token, DIR="node", HOST="ml-b")
+        b.open_port(port, ["tcp"])
+        b.open_port(port, [re.search(r"port for (TCP|UDP)", b.refusal(join))[1].lower()])
+        joined = b.attempt(join)
+        b.profile = advice(joined.stderr, "export")
+        b.start(advice(joined.stdout, "idunno node run"))
+
+        c.open_port(port)
+        a.run(f"idunno token revoke {json.loads(a.run('idunno token ls --json'))[0]['id']}")
+        join = f"idunno join ml-a:{port} --dir node --token"  # without --listen
+        token = a.run(advice(c.refusal(f"{join} {token}"), "idunno token new"))
+        c.run(f"{join} {token}")
+        c.start(advice(c.refusal("idunno members --cluster node"), "idunno node run"))
+
+        def states():
+            return [one["state"] for one in json.loads(b.run("idunno members --json"))]
+
+        until(lambda: states() == ["active"] * 3, "three members")
+        assert faults(b, "nodes", "links", "gateway links") == []
+
+
+def test_doctor_leads_from_a_blocked_gateway_port_to_working_links():
+    with machines("ml-a", "ml-b") as (a, b):
+        form_cluster(a, b)
+        b.restart_with("gateway_port = 7500")
+        (blocked,) = faults(a, "links", "gateway links")
+        assert (blocked["level"], blocked["node"]) == ("problem", "ml-b")
+        b.restart_with(advice(blocked["next"], "gateway_port"))
+        assert faults(a, "links", "gateway links") == []
+
+        b.open_port(7500, ["tcp"])
+        b.restart_with("gateway_port = 7500")
+        assert faults(a, "links", "gateway links") == []
+
+
+def test_the_messages_lead_a_laptop_to_its_first_requests():
+    with machines("ml-a", "ml-b", "laptop") as (a, colleague, laptop):
+        form_cluster(a)
+        no_login = laptop.refusal("idunno members --cluster ml-a:7400")
+        no_token = laptop.refusal(advice(no_login, "idunno login"))
+        token = a.run(advice(no_token, "idunno token new", ROLE="user"))
+        login = advice(no_login, "idunno login", TOKEN=token)
+        colleague.run(login)
+        laptop.run(advice(laptop.refusal(login), "idunno login", TOKEN=token))  # the name is in use
+        laptop.run("idunno deploy iris example:iris")
+        expected = json.loads(laptop.run(f"idunno predict iris {ROW} --json"))["outputs"]
+
+        (laptop.home / "model.py").write_text("def predict(batch: list):\n    return batch\n")
+        deploy = "idunno deploy echo model.py --network 5432"
+        a.run(advice(laptop.refusal(deploy), "idunno network grant"))
+        laptop.run(deploy)
+
+        a.open_port(8443, ["tcp"])
+        of_guide = re.search(r"(?m)^http = .*", (TOP / "docs/guides/access.md").read_text())[0]
+        request = f"curl -sS --retry 10 --cacert ca.pem https://ml-a:8443/models/iris -d {ROW}"
+        for setting in (of_guide, 'http = "ml-a:8443"'):
+            a.restart_with(setting)
+            no_key = json.loads(laptop.run("curl -sS --retry 10 --insecure https://ml-a:8443/models"))["error"]
+            made = a.attempt(advice(no_key, "idunno token new", NAME="shop"))
+            ca_file = re.search(r"\S+/ca\.pem", made.stderr)[0]
+            laptop.run(f"cp {ca_file} .")
+            header = advice(no_key, "Authorization", KEY=made.stdout.strip())
+            assert json.loads(laptop.run(f"{request} -H '{header}'"))["outputs"] == expected
+
+
+def test_a_second_node_of_a_machine_advertises_its_name_and_not_loopback():
+    with machines("ml-a") as (a,):
+        form_cluster(a)
+        assert json.loads(a.run("idunno join --dir second --json"))["address"].startswith("ml-a:")
+
+
+def test_the_first_command_leads_to_a_local_cluster():
+    with machines("laptop") as (laptop,):
+        try:
+            started = laptop.attempt(advice(laptop.refusal("idunno deploy iris example:iris"), "idunno up"))
+            laptop.run("idunno deploy iris example:iris")
+            url = re.search(r"http\S+/NAME", started.stderr)[0].replace("NAME", "iris")
+            assert json.loads(laptop.run(f"curl -sS {url} -d {ROW}"))["outputs"]
+        finally:
+            laptop.run("idunno down")
