@@ -10,7 +10,7 @@ idunno_constraints: "{{ '' if '--no-index' in idunno_pip_args else query('filegl
 
 # The node. A change restarts it.
 idunno_address: "{{ ansible_host | default(inventory_hostname) }}" # at which the other nodes reach it
-idunno_port: 7400
+idunno_port: 7400 # the only one that must be open between the nodes, for TCP and UDP
 idunno_zone: ""
 idunno_http: 127.0.0.1:8000
 idunno_settings: {} # further settings of node.toml, such as {model_memory: 8 GB}
