@@ -66,7 +66,7 @@ def cli(ctx: click.Context) -> None:
 def shell(ctx: click.Context, keep_going: bool) -> None:
     """Start an interactive shell with completion and history, or run a script from standard input.
     Commands are typed without `idunno`."""
-    from idunno.cli.shell import interact, run_script
+    from idunno.cli.common.shell import interact, run_script
 
     if sys.stdin.isatty():
         ctx.exit(interact(cli))

@@ -24,7 +24,7 @@ TIMEOUT_S = 60.0
 PRELOADED = (
     "idunno.cli.common.bar",
     "idunno.cli.root",
-    "idunno.cli.shell",
+    "idunno.cli.common.shell",
     "idunno.cli.commands.top_loop",
     "idunno.client.api",
     "idunno.client.connection.dial",
@@ -109,14 +109,18 @@ class Process:
         return bool(piece)
 
 
+def terminal_environment(environment: Mapping[str, str]) -> dict[str, str]:
+    # These would override the terminal's own size and abilities.
+    overrides = ("COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR", "TTY_COMPATIBLE", "TTY_INTERACTIVE")
+    variables = {name: value for name, value in environment.items() if name not in overrides}
+    return variables | {"TERM": "xterm", "LC_ALL": "C.UTF-8", "PROMPT_TOOLKIT_NO_CPR": "1", "PAGER": "cat"}
+
+
 class Terminals:
     """Starts commands in `folder`. Use as a context manager."""
 
     def __init__(self, folder: Path, environment: Mapping[str, str]) -> None:
-        # These would override the terminal's own size and abilities.
-        overrides = ("COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR", "TTY_COMPATIBLE", "TTY_INTERACTIVE")
-        variables = {name: value for name, value in environment.items() if name not in overrides}
-        variables |= {"TERM": "xterm", "LC_ALL": "C.UTF-8", "PROMPT_TOOLKIT_NO_CPR": "1", "PAGER": "cat"}
+        variables = terminal_environment(environment)
         self._server, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._server.settimeout(TIMEOUT_S)
         with theirs:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import click
 import pytest
 
-from idunno.cli import shell
+from idunno.cli.common import shell
 from idunno.cli.root import cli
 from tests.cluster.harness import Cluster
 from tests.cluster.terminal import Terminals, screen_of
@@ -307,8 +307,7 @@ BUSY = [
         ("c4 {job}", "second"),
         ("c5", "echo"),
         ("help infer", "--output"),
-        ("leave", "new has left"),
-        ("exit", "has left"),
+        ("leave", "new has left"),  # the shell ends with its node
     ),
 ]
 

@@ -2,9 +2,10 @@
 # --shell`).
 #
 # Rule: the node is a process of its own, so that Ctrl-C ends a command and not the node. The node
-#       stops when this process ends.
+#       stops when this process ends, and the shell ends when the node does.
 from __future__ import annotations
 
+import shlex
 import subprocess
 import time
 from collections.abc import Callable
@@ -13,8 +14,11 @@ from typing import Final
 
 import click
 
-from idunno.base.errors import IdunnoError, Unavailable
-from idunno.cli.common.running import note, run
+from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable
+from idunno.cli.common.options import Settings
+from idunno.cli.common.places import home_directory
+from idunno.cli.common.running import note
+from idunno.cli.common.shell import interact
 from idunno.node.services import announcements
 
 START_S: Final = 30.0
@@ -25,8 +29,20 @@ LATE_S: Final = 5.0
 POLL_S: Final = 0.1
 
 
+def let_commands_find(directory: Path) -> None:
+    """Record this node for the commands in the user's other terminals. Raises IdunnoError."""
+    from idunno.client.connection.locate import export_line, remember_node
+    from idunno.node.directory.identity import load_identity
+
+    node = load_identity(directory).node
+    try:
+        remember_node(home_directory(), node, directory)
+    except (OSError, InvalidArgument) as error:
+        note(f"other commands find this node only after `{export_line(directory)}`: {error}")
+
+
 def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
-    """Run the node of `directory` until the user leaves its shell.
+    """Run the node of `directory` until the user leaves its shell, or the node ends.
 
     Returns the shell's exit status. Raises IdunnoError.
     """
@@ -46,10 +62,13 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
         about = f"node {config.name} {'is running' if responds else 'is still starting'} at {config.address}"
         note(f"{about}, member of cluster {identity.cluster[:8]}, data in {directory}")
         note("This is its shell: leaving it stops the node.")
-        status = run(["--cluster", str(directory), "shell"], root)
+        of_this_node = Settings(json=False, cluster=str(directory), timeout_s=None)
+        status = interact(root, of_this_node, must_end=lambda: process.poll() is not None)
         if has_left(directory):
             note(left_message(config.name, identity.cluster, directory))
             say = announcements.silent  # it would say "its membership stays", which is false now
+        elif process.poll() == 0:
+            note(announcements.stopped(config.name))
         else:
             _check(directory, process)
         return status
@@ -74,9 +93,17 @@ def _until_it_responds(directory: Path, process: subprocess.Popen[bytes]) -> boo
 def _check(directory: Path, process: subprocess.Popen[bytes]) -> None:
     """Raises Unavailable if the node has ended."""
     from idunno.node.admin.background import last_output
+    from idunno.node.directory.holder import EXIT_AND_RESTART
 
-    if process.poll() is not None:
-        raise Unavailable(last_output(directory).removeprefix("error: "))
+    status = process.poll()
+    if status is None:
+        return
+    again = f"start it again with `idunno node run --shell --dir {shlex.quote(str(directory))}`"
+    if status < 0:
+        raise Unavailable(f"the node was killed by signal {-status}; its data and its membership are kept: {again}")
+    if status == EXIT_AND_RESTART:
+        raise Unavailable(f"the node was asked to exit: {again}")
+    raise Unavailable(last_output(directory).removeprefix("error: "))
 
 
 def _stop(name: str, process: subprocess.Popen[bytes], say: Callable[[str], None], stop_s: float) -> None:

@@ -2,7 +2,8 @@
 #
 # Rule 1: WHERE is the directory of an `idunno up` (any node of it), the directory of one node (that
 #         node alone), or HOST:PORT after `idunno login`. If nothing is given, it is
-#         $IDUNNO_CLUSTER, then HOME/local, then the only cluster that the user has logged in to.
+#         $IDUNNO_CLUSTER, then HOME/local, then the only cluster that the user has logged in to,
+#         then the running nodes that the user has started with `node run --shell`.
 #         HOME is $IDUNNO_HOME or ~/.idunno.
 # Rule 2: this code only looks at files, and connects to no node. A socket file may belong to a node
 #         that does not run.
@@ -11,6 +12,8 @@
 #         file".
 from __future__ import annotations
 
+import fcntl
+import os
 import re
 import shlex
 from collections.abc import Mapping
@@ -28,6 +31,8 @@ LOGIN_FILE: Final = "cluster.json"
 ELSEWHERE: Final = "elsewhere"
 """A link in HOME to the directory of the last `idunno up` that is not where commands look. Errors
 name it."""
+SHELL_NODES: Final = "nodes"
+"""A folder in HOME with a link to the directory of each node that was started with `--shell`."""
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit for a file that is read here. The addresses of 10,000 members fit into it."""
 
@@ -171,6 +176,8 @@ def _default(at_home: Path) -> Place:
     try:
         return _directory(at_home / "local")
     except Unavailable as error:
+        if nodes := _running_shell_nodes(at_home):
+            return _one_cluster(nodes)
         known = _running_elsewhere(at_home)
         if addresses := " or ".join(login.address for login in logins(at_home)):
             known += f"; to use a cluster that you have logged in to, set $IDUNNO_CLUSTER to {addresses}"
@@ -183,6 +190,43 @@ def remember(at_home: Path, directory: Path) -> None:
     link = at_home / ELSEWHERE
     link.unlink(missing_ok=True)
     link.symlink_to(directory)
+
+
+def remember_node(at_home: Path, node: str, directory: Path) -> None:
+    """Record where the node with this id is, so that commands find it. Raises OSError."""
+    at_home.mkdir(mode=0o700, parents=True, exist_ok=True)
+    links = at_home / SHELL_NODES
+    links.mkdir(exist_ok=True)
+    for link in links.iterdir():
+        if link.name == node or not os.path.exists(link) or link.resolve() == directory.resolve():
+            link.unlink(missing_ok=True)  # that node was moved, deleted or replaced
+    (links / node).symlink_to(directory)
+
+
+def _running_shell_nodes(at_home: Path) -> list[Path]:
+    return sorted({link.resolve() for link in at_home.glob(f"{SHELL_NODES}/*") if _is_running(link)})
+
+
+def _is_running(node: Path) -> bool:
+    """Whether a process holds the node's lock. Its socket is no sign: a killed node leaves it."""
+    try:
+        with open(node / "node.pid", "rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except (FileNotFoundError, NotADirectoryError, PermissionError):  # it is no node of this user now
+        return False
+    return False
+
+
+def _one_cluster(nodes: list[Path]) -> Place:
+    """The endpoints of these nodes. Raises Unavailable if they belong to several clusters."""
+    first_by_ca = {(node / "ca.pem").read_bytes(): node for node in reversed(nodes)}
+    if len(first_by_ca) > 1:
+        choices = " or ".join(f"`{export_line(node)}`" for node in sorted(first_by_ca.values()))
+        raise Unavailable(f"you run nodes of {len(first_by_ca)} clusters: choose one with {choices}")
+    endpoints = tuple(SocketEndpoint(node / "node.sock", node.name) for node in nodes)
+    return Place(str(nodes[0]), endpoints, "check the terminals in which the nodes run")
 
 
 def export_line(directory: Path) -> str:

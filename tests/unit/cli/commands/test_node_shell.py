@@ -34,10 +34,10 @@ def a_node(directory: Path, cluster: str = "ab" * 16) -> Path:
 
 def run_with(
     program: str, directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> tuple[subprocess.Popen[bytes], list[list[str]]]:
+) -> tuple[subprocess.Popen[bytes], list[str]]:
     """Run `program` as the node, and a shell that its user leaves at once."""
     started: list[subprocess.Popen[bytes]] = []
-    shells: list[list[str]] = []
+    shells: list[str] = []
 
     def spawn(node: Path, *options: str, attended: bool) -> subprocess.Popen[bytes]:
         assert (node, options, attended) == (directory, ("--seed", "10.0.0.1:7400"), True)
@@ -48,14 +48,20 @@ def run_with(
     async def look(node: Path) -> Any:
         return Unavailable("not yet") if program == FAILS else SimpleNamespace()
 
-    def shell(words: list[str], root: object) -> int:
-        shells.append(words)
+    def shell(root, chosen, must_end) -> int:
+        shells.append(chosen.cluster)
+        if program == WAITS:
+            assert not must_end()
+        else:
+            started[0].stdin.close()
+            started[0].wait(60)
+            assert must_end()
         return 0
 
     (directory / "logs").mkdir()
     monkeypatch.setattr(background, "spawn", spawn)
     monkeypatch.setattr(readiness, "view_of", look)
-    monkeypatch.setattr(node_shell, "run", shell)
+    monkeypatch.setattr(node_shell, "interact", shell)
     try:
         assert node_shell.run_with_shell(directory, "10.0.0.1:7400", cli) == 0
     finally:
@@ -68,7 +74,7 @@ def test_leaving_the_shell_stops_the_node(
 ) -> None:
     directory = a_node(tmp_path / "n")
     node, shells = run_with(WAITS, directory, monkeypatch)
-    assert (node.returncode, shells) == (0, [["--cluster", str(directory), "shell"]])
+    assert (node.returncode, shells) == (0, [str(directory)])
     told = capsys.readouterr().err.splitlines()
     assert told[0] == f"node n1 is running at 127.0.0.1:7400, member of cluster abababab, data in {directory}"
     assert told[-1] == "node n1 has stopped; its data and its membership are kept"
@@ -91,6 +97,24 @@ def test_a_node_that_cannot_start_says_why_and_no_shell_follows(
         run_with(FAILS, a_node(tmp_path / "n"), monkeypatch)
 
 
+@pytest.mark.parametrize("end", ["import os; os.kill(os.getpid(), 9)", f"sys.exit({holder.EXIT_AND_RESTART})"])
+def test_the_shell_of_a_node_that_died_ends_with_the_command_to_start_it(end, tmp_path, monkeypatch):
+    with pytest.raises(Unavailable, match=f"`idunno node run --shell --dir {tmp_path}/n`"):
+        run_with(f"{WAITS}; {end}", a_node(tmp_path / "n"), monkeypatch)
+
+
+def test_the_shell_of_a_node_that_was_stopped_ends_without_an_error(tmp_path, monkeypatch):
+    node, _ = run_with(f"{WAITS}; sys.exit(0)", a_node(tmp_path / "n"), monkeypatch)
+    assert node.returncode == 0
+
+
+def test_a_node_runs_without_a_home_to_record_it_in(tmp_path, monkeypatch, capsys):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("IDUNNO_HOME", str(tmp_path / "file"))
+    node_shell.let_commands_find(a_node(tmp_path / "n"))
+    assert f"IDUNNO_CLUSTER={tmp_path}/n" in capsys.readouterr().err
+
+
 def test_no_shell_is_begun_for_a_node_that_runs_already(tmp_path: Path) -> None:
     lock = DirectoryLock(a_node(tmp_path / "n"))
     lock.take()
@@ -104,8 +128,8 @@ def test_without_a_terminal_the_node_runs_without_a_shell(
 ) -> None:
     ran: list[list[str]] = []
     monkeypatch.setattr("os.execv", lambda program, arguments: ran.append(arguments))
-    assert idunno("node", "run", "--shell", "--dir", str(tmp_path), stdin="").status == 0
-    assert ran[0][-2:] == ["--dir", str(tmp_path)]
+    assert idunno("node", "run", "--shell", "--dir", str(a_node(tmp_path / "n")), stdin="").status == 0
+    assert ran[0][-2:] == ["--dir", str(tmp_path / "n")]
 
 
 # -- joining a node of this machine ----------------------------------------------------------------
@@ -165,5 +189,5 @@ def test_the_shell_of_a_node_is_not_begun_in_a_shell(
     monkeypatch.setattr("idunno.cli.commands.local_nodes.can_ask", lambda: True)
     monkeypatch.setattr(running, "in_shell", True)
     monkeypatch.setattr("idunno.node.run.run", lambda path, seed: ran.append(path))
-    idunno.ok("node", "run", "--shell", "--dir", str(tmp_path))
-    assert ran == [tmp_path]
+    idunno.ok("node", "run", "--shell", "--dir", str(a_node(tmp_path / "n")))
+    assert ran == [tmp_path / "n"]

@@ -1,12 +1,22 @@
 # From WHERE, as a user writes it, to endpoints.
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
 
 from idunno.base.errors import Corrupt, InvalidArgument, Unauthenticated, Unavailable
-from idunno.client.connection.locate import SocketEndpoint, TcpEndpoint, home, locate, parse_address, remember
+from idunno.client.connection.locate import (
+    SocketEndpoint,
+    TcpEndpoint,
+    home,
+    locate,
+    parse_address,
+    remember,
+    remember_node,
+)
+from idunno.node.directory.identity import DirectoryLock
 from tests.support.logins import local_cluster, log_in, node
 
 
@@ -173,3 +183,57 @@ def test_the_cluster_of_another_user_is_reached_by_a_login(tmp_path: Path, monke
     for where in (tmp_path, tmp_path / "n1"):
         with pytest.raises(Unauthenticated, match=r"belongs to another user; .*idunno login"):
             locate(where, {})
+
+
+@pytest.fixture
+def shell_node(tmp_path):
+    """Starts a node as `node run --shell` does, with tmp_path as HOME. Returns its lock."""
+    locks = []
+
+    def start(name, cluster="ours"):
+        directory = node(tmp_path / name)
+        (directory / "ca.pem").write_text(cluster)
+        remember_node(tmp_path, f"id-{len(locks)}", directory)
+        locks.append(DirectoryLock(directory))
+        locks[-1].take()
+        return locks[-1]
+
+    yield start
+    for lock in locks:
+        lock.release()
+
+
+def test_the_nodes_of_shells_are_found_while_they_run(shell_node, tmp_path):
+    environ = {"IDUNNO_HOME": str(tmp_path)}
+    node(tmp_path / "local" / "n1", runs=False)
+    first, second = shell_node("introducer"), shell_node("process")
+    assert labels(None, environ) == ["introducer", "process"]
+    first.release(for_good=False)
+    assert labels(None, environ) == ["process"]
+    second.release()
+    with pytest.raises(Unavailable, match="idunno up"):
+        locate(None, environ)
+
+
+def test_a_login_and_a_running_local_cluster_come_before_the_nodes_of_shells(shell_node, tmp_path):
+    environ = {"IDUNNO_HOME": str(tmp_path)}
+    shell_node("introducer")
+    log_in(tmp_path, "10.0.0.1:7400")
+    assert labels(None, environ) == ["10.0.0.1:7400"]
+    local_cluster(tmp_path, 1)
+    assert labels(None, environ) == ["n1"]
+
+
+def test_the_user_chooses_between_the_shells_of_two_clusters(shell_node, tmp_path):
+    shell_node("a")
+    shell_node("b", cluster="another")
+    with pytest.raises(Unavailable, match=f"IDUNNO_CLUSTER={tmp_path}/a.*IDUNNO_CLUSTER={tmp_path}/b"):
+        locate(None, {"IDUNNO_HOME": str(tmp_path)})
+
+
+def test_deleted_and_replaced_nodes_are_forgotten(shell_node, tmp_path):
+    for name in ("deleted", "replaced"):
+        shell_node(name).release()
+        shutil.rmtree(tmp_path / name)
+    shell_node("replaced")
+    assert [link.resolve().name for link in (tmp_path / "nodes").iterdir()] == ["replaced"]

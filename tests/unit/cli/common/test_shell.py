@@ -12,8 +12,8 @@ from prompt_toolkit.output import DummyOutput
 
 from idunno.base.errors import Unavailable
 from idunno.cli.common import running
+from idunno.cli.common.shell import ClusterNames, Offer, interact, offers, quoted, split, words_of
 from idunno.cli.root import cli
-from idunno.cli.shell import ClusterNames, Offer, interact, offers, quoted, split, words_of
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
 
@@ -172,3 +172,8 @@ def test_a_disk_that_fills_up_does_not_end_the_shell(
         typed.send_text("ls\rexit\r")
         assert interact(cli) == 0
     assert "name" in capfd.readouterr().out
+
+
+def test_a_shell_that_must_end_does_not_wait_for_a_key(idunno: Terminal) -> None:
+    with create_pipe_input() as typed, create_app_session(input=typed, output=DummyOutput()), click.Context(cli):
+        assert interact(cli, must_end=lambda: True) == 0

@@ -20,11 +20,12 @@ import click
 
 from idunno.base.errors import IdunnoError
 from idunno.cli.common import running
-from idunno.cli.common.options import Named, brief_help, settings
+from idunno.cli.common.options import Named, Settings, brief_help, settings
 from idunno.cli.common.places import home_directory
 from idunno.cli.common.running import DONE, USAGE, note, report, run
 
 if TYPE_CHECKING:
+    from prompt_toolkit import PromptSession
     from prompt_toolkit.history import History
 
     from idunno.client.api import Cluster
@@ -44,6 +45,8 @@ COMPLETE_S: Final = 2.0
 REMEMBER_S: Final = 5.0
 """How long names are kept for the next completion."""
 OFFERED_MAX: Final = 200
+WATCH_S: Final = 0.2
+"""How often the prompt checks whether the shell must end: too short a delay to notice."""
 
 Names = Callable[[str, str], list[str]]
 """The names of a kind (file, model, ...) that begin with a prefix."""
@@ -74,9 +77,8 @@ def run_line(root: click.Group, common: Sequence[str], line: str, *, where: str 
     return run([*common, *words], root, where=where)
 
 
-def common_options() -> list[str]:
+def common_options(chosen: Settings) -> list[str]:
     """The options that this shell was started with. Each of its commands gets them."""
-    chosen = settings()
     options = ["--json"] if chosen.json else []
     if chosen.cluster is not None:
         options += ["--cluster", chosen.cluster]
@@ -90,7 +92,7 @@ def run_script(root: click.Group, lines: Iterable[str], *, keep_going: bool) -> 
 
     Returns the exit status of the first error.
     """
-    common = common_options()
+    common = common_options(settings())
     status = DONE
     running.in_shell = True
     for number, line in enumerate(lines, 1):
@@ -103,8 +105,11 @@ def run_script(root: click.Group, lines: Iterable[str], *, keep_going: bool) -> 
     return status
 
 
-def interact(root: click.Group) -> int:
-    """Read lines from the terminal until its end, `exit` or `quit`."""
+def interact(root: click.Group, chosen: Settings | None = None, must_end: Callable[[], bool] = lambda: False) -> int:
+    """Read lines from the terminal until its end, `exit` or `quit`, or until `must_end()`.
+
+    `chosen` replaces the common options that this process was started with.
+    """
     from prompt_toolkit import PromptSession
     from prompt_toolkit.completion import CompleteEvent, Completer, Completion
     from prompt_toolkit.document import Document
@@ -126,8 +131,9 @@ def interact(root: click.Group) -> int:
                     quoted(offer.text), start_position=-len(typed), display=offer.text, display_meta=offer.about
                 )
 
-    common = common_options()
-    names = ClusterNames(settings().cluster)
+    chosen = chosen or settings()
+    common = common_options(chosen)
+    names = ClusterNames(chosen.cluster)
     try:
         history: History = Kept(str(_history_file()))
     except (OSError, IdunnoError) as error:
@@ -140,7 +146,7 @@ def interact(root: click.Group) -> int:
     note("Type a command, `help` for all of them, `help COMMAND` for one, Tab to complete, `exit` to leave.")
     while True:
         try:
-            line = session.prompt("idunno> ")
+            line = _read_line(session, must_end)
         except KeyboardInterrupt:
             continue
         except EOFError:
@@ -148,6 +154,22 @@ def interact(root: click.Group) -> int:
         if line.strip() in ENDINGS:
             return DONE
         run_line(root, common, line)
+
+
+def _read_line(session: PromptSession[str], must_end: Callable[[], bool]) -> str:
+    """The next line that the user types. Raises EOFError, also as soon as `must_end()`."""
+    import asyncio
+
+    async def watch() -> None:
+        while not session.app.is_done:
+            if must_end():
+                session.app.exit(exception=EOFError)
+            await asyncio.sleep(WATCH_S)
+
+    def start_watching() -> None:
+        session.app.create_background_task(watch())
+
+    return session.prompt("idunno> ", pre_run=start_watching)
 
 
 def _history_file() -> Path:
