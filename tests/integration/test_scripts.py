@@ -1,6 +1,8 @@
 # The repository's scripts, with programs that only write down how they were called.
 from __future__ import annotations
 
+import contextlib
+import select
 import shutil
 import subprocess
 from collections.abc import Callable
@@ -61,6 +63,33 @@ def test_run_process_leaves_the_nodes_of_a_cluster_that_was_deleted_alone(
         (tmp_path / name).mkdir()
         write_identity(tmp_path / name, Identity(1, cluster, new_node_id()))
     assert run_process() == (0, ["node run --shell --dir process2"])
+
+
+@contextlib.contextmanager
+def held_at_first_command(count, words, venv):
+    """Start a script `count` times at once. Gives the first line of each, where `idunno` waits."""
+    (venv / "bin" / "idunno").write_text('#!/bin/sh\necho "$@" >&2\nread -r _\n')
+    options = {"cwd": venv.parent, "env": {"PATH": "/usr/bin:/bin", "IDUNNO_VENV": str(venv)}, "text": True}
+    command = [TOP / "scripts" / words[0], *words[1:]]
+    with contextlib.ExitStack() as stack:
+        started = [
+            stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, **options))
+            for _ in range(count)
+        ]
+        assert all(select.select([script.stderr], [], [], 60)[0] for script in started)
+        yield [script.stderr.readline().split() for script in started]
+
+
+@pytest.mark.parametrize("arguments", [[], ["127.0.0.1:7400", "TOKEN"]])
+def test_processes_that_start_at_once_get_a_directory_each(arguments, venv):
+    with held_at_first_command(3, ["run_process", *arguments], venv) as commands:
+        assert {words[words.index("--dir") + 1] for words in commands} == {"process", "process2", "process3"}
+
+
+@pytest.mark.parametrize("words", [["run_introducer"], ["run_process", "127.0.0.1:7400", "TOKEN", "named"]])
+def test_only_one_script_creates_the_node_of_a_named_directory(words, venv):
+    with held_at_first_command(2, words, venv) as commands:
+        assert sum("--dir" in words for words in commands) == 1
 
 
 @pytest.mark.parametrize(("extras", "is_pinned"), [("", True), ("test,docs", True), ("models", False)])
