@@ -21,6 +21,7 @@ nav:
   - Home: index.md
   - Getting started:
       - getting-started/installation.md
+      - getting-started/cluster-tour.md
       - getting-started/first-model.md
       - getting-started/three-machines.md
   - Guides:

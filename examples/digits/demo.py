@@ -1,8 +1,8 @@
 """The main job on real input, step by step: run it as `scripts/demo`.
 
-Starts five nodes on this machine in a temporary directory, deploys the digits classifier,
-classifies all 1,797 images, stores and fetches a file, searches the logs, and kills the scheduler's
-process while a second job runs. Exits 1 if anything is not as promised.
+Starts five nodes on this machine in a temporary directory, classifies 1,797 images, runs a cheap
+and an expensive model side by side, stores two versions of a file, searches the logs, and kills the
+scheduler's process while a job runs. Exits 1 if a check fails.
 """
 
 from __future__ import annotations
@@ -17,15 +17,25 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from repeat import write_repeated
 
 import idunno
 
 HERE = Path(__file__).parent
 NODES = 5
 IMAGES = 1797
-WATCH_LIMIT_S = 60.0
+WATCH_LIMIT_S = 300.0
+POLL_S = 0.2
+MODELS = ("neighbours", "digits")  # the expensive one first: it gains less from its head start
+REPEATS = 30  # of the images, so that the two jobs outlast the measurement
+TASK_ROWS = 50
+MEASURED_ROWS = 100 * TASK_ROWS  # so that the few tasks in progress hardly count
+MEASURED_S = 10.0  # what `idunno rates` looks back on
+SPREAD_MAX = 0.20
 
 
 def say(text: str) -> None:
@@ -82,6 +92,61 @@ def free_ports(count: int) -> int:
     raise SystemExit("error: no five free ports in a row between 7400 and 9000")
 
 
+def rows_done_when(cluster: idunno.Cluster, jobs: list[str], is_enough: Callable[[list[int]], bool]) -> list[int]:
+    """The finished rows of each job, as soon as they are enough."""
+    end_s = time.monotonic() + WATCH_LIMIT_S
+    while not is_enough(done := [cluster.job(job).done for job in jobs]):
+        if time.monotonic() > end_s:
+            check(False, "both jobs make progress")
+        time.sleep(POLL_S)
+    return done
+
+
+def measure_rates(cluster: idunno.Cluster, jobs: list[str]) -> list[float]:
+    """The rows per second of each job while all of them run, from their counts of finished rows."""
+    before, began_s = rows_done_when(cluster, jobs, all), time.monotonic()
+
+    def is_enough(done: list[int]) -> bool:
+        if max(done) > 0.8 * REPEATS * IMAGES:  # a fast machine: soon only one job would be left
+            return True
+        return min(done) - min(before) >= MEASURED_ROWS and time.monotonic() - began_s >= MEASURED_S
+
+    after = rows_done_when(cluster, jobs, is_enough)
+    seconds = time.monotonic() - began_s
+    return [(last - first) / seconds for first, last in zip(before, after, strict=True)]
+
+
+def compare_two_models(directory: Path, work: Path) -> None:
+    command("deploy", "neighbours", str(HERE / "neighbours.py"))
+    write_repeated(REPEATS, work / "many.zip")
+    command("put", str(work / "many.zip"), "many.zip")
+    command("where", "many.zip")
+    with idunno.connect(directory) as cluster:
+        jobs = [cluster.infer(model, "sdfs:many.zip", batch_size=TASK_ROWS).id for model in MODELS]
+        print(f"   each model has a job of {REPEATS * IMAGES} images; measuring their rates", flush=True)
+        rates = measure_rates(cluster, jobs)
+        command("rates")
+        command("assignments")
+        for job in jobs:
+            cluster.cancel(job)
+    for model, rate in zip(MODELS, rates, strict=True):
+        print(f"   {model}: {json_of('times', model)['mean'] * 1000:.2f} ms an image, {rate:.0f} images/s")
+    spread = 1 - min(rates) / max(rates)
+    check(spread <= SPREAD_MAX, f"the rates differ by {spread:.1%}; the limit is {SPREAD_MAX:.0%}")
+
+
+def store_two_versions(work: Path) -> None:
+    drafts = {1: "first draft\n", 2: "second draft\n"}
+    local, fetched = work / "notes.txt", work / "fetched.txt"
+    for text in drafts.values():
+        local.write_text(text)
+        command("put", str(local), "notes.txt")
+    command("versions", "notes.txt")
+    for version, text in drafts.items():
+        command("get", "notes.txt", str(fetched), "--version", str(version))
+        check(fetched.read_text() == text, f"version {version} is the {text.strip()}")
+
+
 def kill_the_scheduler_half_way(directory: Path, work: Path) -> None:
     output = work / "second.jsonl"
     # From Python, which polls a hundred times while a command starts: the job takes a second or
@@ -94,7 +159,7 @@ def kill_the_scheduler_half_way(directory: Path, work: Path) -> None:
         began = time.monotonic()
         while (share := cluster.job(job).done / IMAGES) < 0.10:
             if time.monotonic() - began > WATCH_LIMIT_S:
-                check(False, "the second job makes progress")
+                check(False, "the job makes progress")
         os.kill(pid, signal.SIGKILL)
     print(f"   kill -9 {pid}: the scheduler, {scheduler}, at {share:.0%} of the job")
     check(share <= 0.90, "the job was between 10 % and 90 % done when its scheduler died")
@@ -126,21 +191,13 @@ def run(directory: Path, work: Path) -> None:
     say(f"Classify {IMAGES} real images")
     command("infer", "digits", str(HERE / "digits.zip"), "--output", str(work / "first.jsonl"))
     check_results(work / "first.jsonl")
-    say("Who did what, and how fast")
-    command("rates")
-    command("times", "digits")
-    command("assignments")
-    say("Store a file four times and fetch it again")
-    original = HERE / "digits.zip"
-    command("put", str(original), "demo/digits.zip")
-    command("where", "demo/digits.zip")
-    command("get", "demo/digits.zip", str(work / "fetched.zip"))
-    check(
-        (work / "fetched.zip").read_bytes() == original.read_bytes(), "what came back is what was stored, byte for byte"
-    )
+    say("Run a more expensive model beside it, at the same rate")
+    compare_two_models(directory, work)
+    say("Store two versions of a file")
+    store_two_versions(work)
     say("Search the logs of all nodes")
     command("grep", "leader elected")
-    say("Kill the scheduler in the middle of a second job")
+    say("Kill the scheduler in the middle of a job")
     kill_the_scheduler_half_way(directory, work)
     command("members")
 

@@ -4,9 +4,20 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+
+def installed_venv(tmp_path: Path) -> str:
+    """The programs of this environment with a new stamp, so that the script installs nothing."""
+    venv = tmp_path / "venv"
+    venv.mkdir()
+    for name in ("bin", "lib", "pyvenv.cfg"):
+        (venv / name).symlink_to(Path(sys.prefix) / name)
+    (venv / ".installed").touch()
+    return str(venv)
 
 
 @contextmanager

@@ -9,18 +9,9 @@ import pytest
 
 from tests.cluster.answers import check_digits
 from tests.cluster.harness import DIGITS, TOP, Cluster, listens, until
-from tests.cluster.membership.support import running
+from tests.cluster.membership.support import installed_venv, running
 
 pytestmark = pytest.mark.cluster
-
-
-def installed_venv(tmp_path: Path) -> str:
-    """The programs of this environment with a new stamp, so that the script installs nothing."""
-    venv = tmp_path / "venv"
-    venv.mkdir()
-    (venv / "bin").symlink_to(Path(sys.prefix) / "bin")
-    (venv / ".installed").touch()
-    return str(venv)
 
 
 def test_a_cluster_grows_by_joins_and_says_as_long_as_it_has_one_voter(tmp_path: Path) -> None:
