@@ -69,6 +69,8 @@ def test_an_older_kernel_offers_a_container_which_gets_only_its_port(web, tmp_pa
         dockerfile = f'FROM {web}\nCOPY . .\nEXPOSE 5000\nCMD ["flask", "run"]\n'
         write_files(laptop.home / "shop", {"Dockerfile": dockerfile, "app.py": CALLER, "requirements.txt": "flask\n"})
         offered = advice(laptop.refusal(f"idunno deploy shop shop --network {granted}"), "idunno deploy")
+        planned = json.loads(laptop.run(f"idunno deploy shop shop --network {granted} --dry-run --json"))
+        assert "--container" in advice(planned["hint"], "idunno deploy")
         assert json.loads(a.run("idunno ls --json")) == json.loads(a.run("idunno models --json")) == []
 
         a.restart_with(re.search(r'set (containers = "\w+")', laptop.refusal(offered))[1])  # she is no admin

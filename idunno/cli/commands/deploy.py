@@ -448,6 +448,7 @@ async def _read_settings(
     request: DeployRequest, where: str | None, timeout_s: float
 ) -> tuple[DeployRequest, bool, Earlier | None]:
     from idunno.client.deploy.container_choice import remembers_container
+    from idunno.client.deploy.ports import port_refusals
     from idunno.client.fetching.planning import earlier_files
     from idunno.client.serving.stored import kept_files
     from idunno.features.config.client import config_of
@@ -457,7 +458,9 @@ async def _read_settings(
         kept = await kept_files(cluster, request.model, config)
         has_container = await remembers_container(cluster, request.model)
         earlier = await earlier_files(cluster, request.model, request.project)
-    return replace(request, project=replace(request.project, config=config, kept_files=kept)), has_container, earlier
+        refusals = await port_refusals(cluster, request)
+    project = replace(request.project, config=config, kept_files=kept, ports_need_container=refusals.has_relay)
+    return replace(request, project=project), has_container, earlier
 
 
 def _show_plan(request: DeployRequest, path: str) -> None:

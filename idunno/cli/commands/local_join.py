@@ -13,6 +13,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, Unavailable
 from idunno.cli.common import running
+from idunno.node.admin.local_ports import bind_problem
 from idunno.node.directory.config import parse_address
 from idunno.node.services.address_check import Unreachable
 from idunno.node.system.bind_host import bind_host
@@ -87,8 +88,11 @@ def join_at_open_port(member: str, join_at: Callable[[str], dict[str, str]]) -> 
     address = free_address(member)
     try:
         return join_at(address)
-    except Unreachable:
-        return join_at(f"{address.rpartition(':')[0]}:{parse_address(member)[1]}")
+    except Unreachable as error:
+        usual = f"{address.rpartition(':')[0]}:{parse_address(member)[1]}"
+        if bind_problem(*parse_address(usual)):  # another node has it, so the firewall is what to change
+            raise Unreachable(f"{error}; --listen HOST:PORT chooses a fixed port") from None
+        return join_at(usual)
 
 
 def free_address(member: str) -> str:

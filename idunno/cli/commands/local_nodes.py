@@ -274,18 +274,21 @@ def init(
         others, their_port = ("other nodes of this machine", "PORT") if is_loopback(host) else ("other machines", port)
         note(f"start it with `idunno node run --dir {shlex.quote(directory)}`; {others} join with")
         note(f"  idunno join {shlex.quote(response['address'])} --token TOKEN --dir DIR --listen HOST:{their_port}")
-        _say_how_to_reach(path, response["address"])
+        _say_how_to_reach(path, listen, response["address"])
 
     result(response, show)
 
 
-def _say_how_to_reach(directory: Path, address: str) -> None:
+def _say_how_to_reach(directory: Path, listen: str, address: str) -> None:
     """What other machines and this user's commands need, to reach a new node."""
     from idunno.node.system.bind_host import bind_host, is_loopback
 
     host, port = parse_address(address)
-    if bind_host(host) != host:
-        note(f"here, {host} resolves to a local address: other machines must resolve it to one that they reach")
+    listen_host = parse_address(listen)[0]
+    if bind_host(listen_host) != listen_host:
+        note(f"/etc/hosts or DNS gives {listen_host} a local address here, so the node listens on all addresses")
+    elif bind_host(host) != host and listen_host not in ("0.0.0.0", "::"):
+        note(f"this machine cannot reach the node as {host}: map that name to {listen_host} in /etc/hosts")
     if not is_loopback(host):
         note(f"keep port {port} open to all nodes, for TCP and UDP, and over TCP to the machines of users")
     with suppress(InvalidArgument):  # a user without a home has to name the cluster anyway
@@ -368,7 +371,7 @@ def join(
     def show() -> None:
         click.echo(f"{response['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`")
         if beside is None:
-            _say_how_to_reach(path, response["address"])
+            _say_how_to_reach(path, listen or response["address"], response["address"])
 
     result(response, show)
 

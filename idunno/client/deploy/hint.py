@@ -51,13 +51,15 @@ class Hint:
         has_second_process = request.counts.ask_for_several or request.rollout.is_trial
         self._allows_volume = not (IS_TRIAL.get() or has_second_process or request.rollout.strict)
         self._attempt: Attempt | None = None
-        self.ports_need_container = False
         self.messages = deque[str](maxlen=MESSAGES_MAX)
         self.choices: Sequence[WholeCommand] = ()
         """The commands that `text` has given."""
 
     def set_config(self, config: ModelConfig) -> None:
         self._options = replace(self._options, config=config)
+
+    def set_ports_need_container(self) -> None:
+        self._options = replace(self._options, ports_need_container=True)
 
     def set_container(self) -> None:
         """The deploy has one, perhaps without the flag."""
@@ -121,8 +123,7 @@ class Hint:
     def _own(self) -> Attempt:
         from idunno.models.builds.attempts import Attempt
 
-        attempt = self._attempt or Attempt(self._options)
-        return replace(attempt, messages=list(self.messages), ports_need_container=self.ports_need_container)
+        return replace(self._attempt or Attempt(self._options), messages=list(self.messages))
 
     def _better_commands(self, own: Attempt) -> list[WholeCommand]:
         """A command that another message has offered is complete, unless a container is better."""

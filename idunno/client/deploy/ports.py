@@ -7,11 +7,18 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
-from idunno.features.network.api import CHECK_PORTS, CheckPorts
+from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
 from idunno.features.network.core import remedy
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, kind
+
+
+async def port_refusals(client: Base, request: DeployRequest) -> PortRefusals:
+    try:
+        return await client._call(CHECK_PORTS, CheckPorts(request.model, request.needs))
+    except Incompatible:  # before 0.7.0, only the workers refuse a version
+        return PortRefusals()
 
 
 async def check_ports(client: Base, request: DeployRequest, config: ModelConfig, found: FoundModel, hint: Hint) -> None:
@@ -19,11 +26,9 @@ async def check_ports(client: Base, request: DeployRequest, config: ModelConfig,
     has_ports, is_app = bool(request.ports or config.network), found.runtime == WEB
     if found.image is not None or not (has_ports or is_app) or not kind(found.runtime).runs_code:
         return
-    try:
-        refusals = await client._call(CHECK_PORTS, CheckPorts(request.model, request.needs))
-    except Incompatible:  # before 0.7.0, only the workers refuse it
-        return
-    hint.ports_need_container = refusals.has_relay and is_app
+    refusals = await port_refusals(client, request)
+    if refusals.has_relay and is_app:
+        hint.set_ports_need_container()
     if has_ports and refusals.reasons:
         node, reason = min(refusals.reasons.items())
         raise ModelFailed(

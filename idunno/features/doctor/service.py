@@ -190,15 +190,19 @@ class DoctorService:
         await for_each(targets, connect, LINKS_AT_ONCE)
         return TriedGateways(errors)
 
-    async def _check_gateways(self, examined: dict[NodeId, Examined], names: dict[NodeId, str]) -> list[Finding]:
+    async def _check_gateways(
+        self, examined: dict[NodeId, Examined], names: dict[NodeId, str], of_nodes: list[Link]
+    ) -> list[Finding]:
         if self._invite is None or len(examined) < 2:
             return []
         invitations = {node: one.gateway for node, one in examined.items() if one.gateway != Invitation()}
         tried, _ = await self._node.call_all(invitations, TRY_GATEWAYS, TryGateways(invitations), timeout_s=STEP_S)
+        blocked = {(link.source, link.target) for link in of_nodes if link.tcp}  # they have their own finding
         links = [
             GatewayLink(names[source], names[target], invitations[target], error)
             for source, response in tried.items()
             for target, error in response.errors.items()
+            if (names[source], names[target]) not in blocked
         ]
         return of_gateway_links(links, untested=[names[node] for node in examined if node not in tried])
 
@@ -223,7 +227,7 @@ class DoctorService:
             [
                 *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} respond")]),
                 *of_links(links),
-                *await self._check_gateways(examined, names),
+                *await self._check_gateways(examined, names, links),
                 *of_zones(self._node.machine.roster.nodes()),
                 *of_clocks({names[node]: clock for node, clock in clocks.items()}),
                 *of_machines([one.facts for one in examined.values()], machine_version=version),

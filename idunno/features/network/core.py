@@ -39,4 +39,4 @@ def remedy(*, has_relay: bool, is_app: bool) -> str:
         return "deploy it without ports, or see `idunno docs network`"
     if is_app:
         return "deploy it with `--container`, which gets its ports on any kernel"
-    return "use a node with Linux 6.7 or later, or serve it as a web app in a container; see `idunno docs network`"
+    return "use a node with the sandbox on Linux 6.7 or later, or serve it as a web app with `--container`"

@@ -34,7 +34,8 @@ class NetworkSurvey:
         workers = self._workers(call.request)
         if self._node.id in workers and takes(self._own):
             return PortRefusals()
-        supports, silent = await self._node.call_all(workers, SUPPORT, Empty(), timeout_s=SUPPORT_S)
+        timeout_s = min(SUPPORT_S, left_s(call) / 2)
+        supports, silent = await self._node.call_all(workers, SUPPORT, Empty(), timeout_s=timeout_s)
         if silent or any(map(takes, supports.values())):  # a silent or older node may take it too
             return PortRefusals()
         reasons = {machine.roster.name(node): support.limit for node, support in supports.items()}

@@ -189,7 +189,7 @@ class Invite(msgspec.Struct, frozen=True, tag="invite"):
 
     id: int
     node: str
-    """"If it is empty, the invitation has no ticket, and only serves to test the connection."""
+    """If it is empty, the invitation has no ticket, and only serves to test the connection."""
     at_node_port: bool = False
 
 

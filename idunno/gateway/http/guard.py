@@ -16,8 +16,8 @@ from idunno.gateway.http.heads import is_handshake
 from idunno.gateway.http.request import Request
 
 ADD_NAME: Final = (
-    "set `http_require_keys = true` in node.toml, or anyone who reaches a proxy before it needs no key; add the name to "
-    "`http_names`, and restart the node"
+    "set `http_require_keys = true` in node.toml so that a proxy's callers need a key, add the name to `http_names`, "
+    "and restart the node"
 )
 _host: Final = re.compile(r"(\[[0-9a-f:.]+\]|[\w.-]+)(:\d*)?").fullmatch
 
@@ -38,8 +38,8 @@ class Guard:
         if name not in self._names and not is_address(name):
             host = headers[b"host"].decode("latin-1").lower()
             raise PermissionDenied(
-                f"{host[:80]!r} is not a name of this server: to make it one, {ADD_NAME}. With keys required, a web app "
-                "can get the name instead: `idunno config NAME --host HOST`"
+                f"{host[:80]!r} is not a name of this server: on its machine, use localhost. Otherwise {ADD_NAME}. "
+                "With keys required, a web app can get the name instead: `idunno config NAME --host HOST`"
             )
 
     def check_origin(self, request: Request) -> None:

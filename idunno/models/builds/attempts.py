@@ -43,7 +43,6 @@ class Attempt:
     build: Build | None = None
     needs: Sequence[str] = ()  # the warnings that follow from its code
     messages: Sequence[str] = ()  # its other warnings, and its error
-    ports_need_container: bool = False  # no worker's sandbox can give it any
 
 
 def plan_attempt(options: ProjectOptions, found: FoundModel | None = None) -> Attempt:

@@ -51,7 +51,8 @@ def completed_line(line: str, own: Attempt) -> list[WholeCommand]:
     if (options.path, options.web) == (own.options.path, own.options.web):
         return [completed(replace(own, options=options))]
     other = plan_attempt(options)
-    lacks = [one for one in _lacks(other) if one.what in (remedies.PROGRAMS, remedies.WEBSOCKETS, remedies.IMPLIED)]
+    essential = (remedies.PROGRAMS, remedies.WEBSOCKETS, remedies.IMPLIED, remedies.PORTS)
+    lacks = [one for one in _lacks(other) if one.what in essential]
     return _in_a_container(other, lacks) or [completed(other)]
 
 
@@ -74,12 +75,17 @@ def _lacks(attempt: Attempt) -> list[Lack]:
     if attempt.options.container is not None:
         return []
     lacks = remedies.lacks_in([*attempt.messages, *attempt.needs])
-    if attempt.ports_need_container and (completed(attempt).options.access.ports or attempt.options.config.network):
+    if attempt.options.ports_need_container and _needs_ports(attempt):
         lacks.append(Lack(remedies.PORTS, ""))
     if attempt.found is None or attempt.found.runtime == WEB:
         return lacks
     # A container runs a server, and no model.py or model file.
     return lacks if any(one.what == remedies.OWN_SERVER for one in lacks) else []
+
+
+def _needs_ports(attempt: Attempt) -> bool:
+    options = completed(attempt).options
+    return bool(options.access.ports or options.config.network)
 
 
 def _in_a_container(attempt: Attempt, lacks: Sequence[Lack]) -> list[WholeCommand]:

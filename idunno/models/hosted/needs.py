@@ -52,7 +52,7 @@ class ContainerSupport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.is_for == "admins" and not is_admins:
             return (
                 "it runs only images that an admin has deployed directly; let one run `idunno deploy`, "
-                'or set containers = "all" in its node.toml and restart it'
+                'or, to run the images of every user, set containers = "all" in its node.toml and restart it'
             )
         if architecture != self.architecture:
             return f"it runs images for {self.architecture}; build or pull one for linux/{self.architecture}"

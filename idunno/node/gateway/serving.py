@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
+from idunno.base.installing import extra_command
 from idunno.base.os_errors import reason
 from idunno.coordinator.api import Attention
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
@@ -30,7 +31,7 @@ from idunno.node.gateway.probes import why_silent
 from idunno.node.gateway.readiness import readiness_of
 from idunno.node.gateway.relay import Relay
 from idunno.node.gateway.route_updates import RouteUpdates
-from idunno.node.gateway.sockets import addresses, is_open, listen
+from idunno.node.gateway.sockets import addresses, is_open, listen, loopback_warnings
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.node.system.context import NodeContext
@@ -50,6 +51,7 @@ class Serving:
         assert platform.spawn_gateway is not None
         self._node, self._config, self._certificate, self._key = node, config, certificate, platform.key_path
         self._addresses: list[str] = []
+        self._on_loopback: list[str] = []
         self._claims = ExitStack()  # they must outlast the gateway's sockets
         self._urls: dict[str, list[str]] = {}
         self._readiness = Readiness()
@@ -85,8 +87,9 @@ class Serving:
         config = self._config
         protocols = [one.protocol for one in http_addresses(config.http)]
         if GRPC in protocols and find_spec("h2") is None:
-            raise InvalidArgument(f"an address for {GRPC} needs an extra: pip install 'idunno[grpc]'")
+            raise InvalidArgument(f"an address for {GRPC} needs an extra: run `{extra_command('grpc')}`")
         sockets = listen(config.http, None if config.http_require_keys else self._claims)
+        self._on_loopback = loopback_warnings(config.name, config.http, sockets)
         own = [one for name, one in zip(protocols, sockets, strict=True) if not name]
         self._addresses = addresses(own, parse_address(config.address)[0])
         page_origins = tuple(parse_origins(config.http_origins))
@@ -141,8 +144,8 @@ class Serving:
         return dict(zip(self._bound, reasons, strict=True))
 
     def warnings(self) -> list[str]:
-        """On the public addresses that refuse all requests. Their callers are not told why."""
-        return [] if self._apps is None else self._apps.warnings()
+        """On the addresses that do not serve their callers, who are not told why."""
+        return [] if self._apps is None else [*self._on_loopback, *self._apps.warnings()]
 
     def problems(self) -> list[Attention]:
         """Those of the public addresses and host names of web apps, and of proxies."""

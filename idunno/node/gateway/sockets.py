@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import logging
 import socket
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import ExitStack
 from ipaddress import ip_address
 from typing import Final
@@ -12,7 +14,7 @@ from typing import Final
 from idunno.base.errors import Conflict
 from idunno.base.os_errors import reason
 from idunno.node.directory.config import CONFIG_FILE, HttpAddress, http_addresses
-from idunno.node.system.bind_host import bind_host
+from idunno.node.system.bind_host import bind_host, is_loopback
 from idunno.sandbox.host.port_claims import KEYLESS, PortClaimed, claimed
 
 log = logging.getLogger("idunno.gateway")
@@ -30,7 +32,7 @@ def listen(http: str, claims: ExitStack | None = None) -> list[socket.socket]:
     """
     found: list[socket.socket] = []
     try:
-        for address in http_addresses(http):
+        for address in _to_bind(http_addresses(http)):
             found.append(_listen(address, claims))
     except BaseException:
         for listener in found:
@@ -55,10 +57,27 @@ def is_open(listener: socket.socket) -> bool:
     return not ip_address(listener.getsockname()[0].partition("%")[0]).is_loopback
 
 
+def _to_bind(listed: list[HttpAddress]) -> Iterator[HttpAddress]:
+    """A name is not widened to all addresses if it needs no key, or if that would take the port of
+    another entry."""
+    ports = Counter(address.port for address in listed)
+    for address in listed:
+        is_literal = address.public or ports[address.port] > 1
+        yield address if is_literal else address._replace(host=bind_host(address.host))
+
+
+def loopback_warnings(node: str, http: str, listeners: list[socket.socket]) -> list[str]:
+    """A line for each host name that is bound to loopback, though it does not mean that."""
+    return [
+        f"other machines cannot reach {address} of {node}, where that name resolves to loopback: write its IP address in "
+        f"`http` of {CONFIG_FILE}"
+        for address, listener in zip(http_addresses(http), listeners, strict=True)
+        if not is_open(listener) and not is_loopback(address.host)
+    ]
+
+
 def _listen(address: HttpAddress, claims: ExitStack | None) -> socket.socket:
     host, first, or_next = address[:3]
-    if not address.public:  # one without keys reaches further networks only if that is written out
-        host = bind_host(host)
     # 0: any free port. A node must not fail for a port that nobody has chosen.
     for port in [*range(first, min(first + TRIED, 65536)), 0] if or_next else [first]:
         listener = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
 from typing import Final, cast
@@ -186,12 +187,13 @@ async def _try_tcp(host: str, port: int, nonce: bytes) -> bool:
 
 
 async def _try_udp(host: str, port: int, nonce: bytes) -> bool:
-    transport, asking = await asyncio.get_running_loop().create_datagram_endpoint(
-        lambda: _Probe(nonce), remote_addr=(host, port)
-    )
+    """The socket is not connected: one that listens at all addresses may reply from another."""
+    loop = asyncio.get_running_loop()
+    family, _, _, _, address = (await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM))[0]
+    transport, asking = await open_udp(lambda: _Probe(nonce), "::" if family == socket.AF_INET6 else "0.0.0.0", 0)
     with closing(transport):
         while True:
-            transport.sendto(nonce)
+            transport.sendto(nonce, address)
             done, _ = await asyncio.wait([asking.answered], timeout=UDP_AGAIN_S)
             if done:
                 return asking.answered.result()

@@ -5,10 +5,13 @@ from __future__ import annotations
 import re
 import socket
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Final
 
 from idunno.gateway.http.guard import is_address
 
+IPV6_ADDRESSES: Final = Path("/proc/net/if_inet6")
+GLOBAL_SCOPE: Final = "00"
 _LOOPBACK_NAME: Final = re.compile(r"(.*\.)?(ip6-)?(localhost|loopback)[46]?(\.localdomain[46]?)?\.?|127[.0-9]+")
 """The names in a usual /etc/hosts, those of RFC 6761, and abbreviations such as 127.1."""
 
@@ -28,7 +31,16 @@ def bind_host(host: str) -> str:
     addresses = [ip_address(one[4][0]) for one in found]
     if not any(one.is_loopback or one.is_link_local for one in addresses):
         return host
-    return "0.0.0.0" if any(one.version == 4 for one in addresses) else "::"
+    return "::" if _has_ipv6() else "0.0.0.0"
+
+
+def _has_ipv6() -> bool:
+    """Whether other machines may come over IPv6. Otherwise "::" would harm, since a node that
+    listens there prefers the IPv6 addresses of its peers."""
+    if not IPV6_ADDRESSES.exists():
+        return False
+    scopes = [line.split()[3] for line in IPV6_ADDRESSES.read_text().splitlines()]
+    return GLOBAL_SCOPE in scopes
 
 
 def is_loopback(host: str) -> bool:

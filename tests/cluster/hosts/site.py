@@ -26,6 +26,7 @@ mount --no-mtab --bind ../nsswitch.conf /etc/nsswitch.conf
 FIREWALL = """table inet own { chain input {
     type filter hook input priority 0; policy drop
     iif lo accept
+    meta l4proto ipv6-icmp accept
     ct state established,related accept
 }; }
 """

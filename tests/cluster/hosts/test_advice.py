@@ -13,8 +13,14 @@ ROW = "'[5.1, 3.5, 1.4, 0.2]'"
 
 
 def faults(machine, *checks):
-    findings = json.loads(machine.run("idunno doctor --json"))["findings"]
-    assert set(checks) <= {one["check"] for one in findings}
+    def complete_findings():
+        """On a busy machine, doctor asks to be run again."""
+        findings = json.loads(machine.run("idunno doctor --json"))["findings"]
+        levels = {(one["check"], one["level"]) for one in findings}
+        return findings if ("nodes", "ok") in levels and ("gateway links", "warning") not in levels else None
+
+    findings = until(complete_findings, "a check of all nodes and gateways", timeout_s=120)
+    assert set(checks) <= {one["check"] for one in findings}, findings
     return [one for one in findings if one["check"] in checks and one["level"] != "ok"]
 
 
@@ -84,7 +90,9 @@ def test_the_messages_lead_a_laptop_to_its_first_requests():
         a.open_port(8443, ["tcp"])
         of_guide = re.search(r"(?m)^http = .*", (TOP / "docs/guides/access.md").read_text())[0]
         request = f"curl -sS --retry 10 --cacert ca.pem https://ml-a:8443/models/iris -d {ROW}"
-        for setting in (of_guide, 'http = "ml-a:8443"'):
+        a.restart_with('http = "127.0.0.1:8443, ml-a:8443"')
+        assert any("ml-a:8443" in line for line in json.loads(a.run("idunno status --json"))["warnings"])
+        for setting in (f'http = "127.0.0.1:8443, {a.address}:8443"', of_guide, 'http = "ml-a:8443"'):
             a.restart_with(setting)
             no_key = json.loads(laptop.run("curl -sS --retry 10 --insecure https://ml-a:8443/models"))["error"]
             made = a.attempt(advice(no_key, "idunno token new", NAME="shop"))
@@ -94,9 +102,23 @@ def test_the_messages_lead_a_laptop_to_its_first_requests():
             assert json.loads(laptop.run(f"{request} -H '{header}'"))["outputs"] == expected
 
 
-def test_a_second_node_of_a_machine_advertises_its_name_and_not_loopback():
-    with machines("ml-a") as (a,):
-        form_cluster(a)
+@pytest.mark.parametrize("has_ipv6", [False, True])
+def test_host_names_make_a_cluster_that_stores_files(has_ipv6):
+    with machines("ml-a", "ml-b") as (a, b):
+        if has_ipv6:
+            for own, other in ((a, b), (b, a)):
+                own.run(f"ip address add 2001:db8::{own.name[-1]}/64 dev eth0 nodad")
+                with (other.home / "hosts").open("a") as hosts:
+                    hosts.write(f"2001:db8::{own.name[-1]} {own.name}\n")
+        form_cluster(a, b)
+        if not has_ipv6:  # it advertises a name at which it cannot reach itself
+            b.restart_with(f'listen = "{b.address}:7400"')
+        content = bytes(range(256)) * 20_000
+        (b.home / "data").write_bytes(content)
+        b.run("idunno put data data")
+        a.run("idunno get data data")
+        assert (a.home / "data").read_bytes() == content
+        assert faults(a, "nodes", "links", "gateway links") == []
         assert json.loads(a.run("idunno join --dir second --json"))["address"].startswith("ml-a:")
 
 

@@ -16,7 +16,6 @@ from idunno.node.system.bind_host import bind_host
         ("ml-a.example.com", ["::1", "127.0.0.1"], "0.0.0.0"),
         ("ml-a", ["127.0.1.1", "192.0.2.1"], "0.0.0.0"),
         ("ml-a", ["fe80::1%eth0", "192.0.2.1"], "0.0.0.0"),
-        ("ml-a", ["::1"], "::"),
         ("ml-a", ["192.0.2.1"], "ml-a"),
         *(
             (name, ["127.0.0.1"], name)
@@ -28,6 +27,7 @@ from idunno.node.system.bind_host import bind_host
 )
 def test_only_a_name_that_others_resolve_differently_binds_all_addresses(monkeypatch, host, resolved, bound):
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", (one, 0)) for one in resolved])
+    monkeypatch.setattr("idunno.node.system.bind_host._has_ipv6", lambda: False)
     assert bind_host(host) == bound
 
 

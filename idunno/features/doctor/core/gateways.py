@@ -34,7 +34,7 @@ def of_gateway_links(links: Sequence[GatewayLink], untested: Collection[str]) ->
         findings.append(Finding(CHECK, "warning", text, "see the other findings, and run `idunno doctor` again"))
     if findings or not links:
         return findings
-    return [Finding(CHECK, "ok", f"all {len(links)} work, so every node passes on WebSockets and large uploads")]
+    return [Finding(CHECK, "ok", f"{len(links)} were tested, and can carry WebSockets and large uploads")]
 
 
 def _unreachable(links: Sequence[GatewayLink]) -> Finding:
@@ -43,7 +43,7 @@ def _unreachable(links: Sequence[GatewayLink]) -> Finding:
         f"{sources} cannot reach its gateway, so its apps get no WebSockets or large uploads from there: {first.error}"
     )
     if first.invitation.is_node_port:
-        step = "let every firewall and proxy between them pass any TCP traffic to the node's port, not only TLS"
+        step = "run this again; if it stays, let firewalls and proxies pass all TCP to the node's port, not only TLS"
     else:
         step = "set `gateway_port = 0` in its node.toml and restart it, so that it needs only the node's port"
     return Finding(CHECK, "problem", text, step, first.target)
