@@ -7,6 +7,7 @@ import re
 from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.installing.python import extra_command
 
 _SCHEME: Final = re.compile(r"((?:jdbc:)?[A-Za-z][A-Za-z0-9+]*)://")  # as a path, JDBC's would show its password
 
@@ -26,12 +27,12 @@ class Connector(NamedTuple):
 
     @property
     def install_command(self) -> str:
-        return f"pip install 'idunno[{self.name}]'"
+        return extra_command(self.name)
 
     def load(self) -> Any:
         """Its `client` module. Raises InvalidArgument."""
         if not self.is_installed():
-            raise InvalidArgument(f"the {self.name} connector needs an extra: {self.install_command}")
+            raise InvalidArgument(f"the {self.name} connector needs an extra: run `{self.install_command}`")
         return importlib.import_module(f"idunno.connectors.{self.name}.client")
 
 

@@ -27,7 +27,7 @@ TOP = Path(__file__).parents[2]
 TREES = "idunno/runtimes/trees"
 COPIED = (
     *("pyproject.toml", "README.md", "LICENSE", "scripts/build_hook.py", "idunno/base/version.py"),
-    *("idunno/__init__.py", f"{TREES}/build.py", f"{TREES}/library.py"),
+    *("idunno/__init__.py", "idunno/base/installing/python.py", f"{TREES}/build.py", f"{TREES}/library.py"),
 )
 KERNEL = """
 #include "name.h"

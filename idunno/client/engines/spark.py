@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import Any
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.installing.python import pip_command
 from idunno.client.engines.predictor import Predictor
 
 
@@ -21,7 +22,9 @@ def column_function(predictor: Predictor) -> Callable[..., Any]:
     try:
         functions, types = import_module("pyspark.sql.functions"), import_module("pyspark.sql.pandas.types")
     except ImportError as error:
-        raise InvalidArgument(f"a Spark UDF needs pyspark and pandas ({error}): pip install 'pyspark[sql]'") from None
+        raise InvalidArgument(
+            f"a Spark UDF needs pyspark and pandas ({error}): run `{pip_command('pyspark[sql]')}`"
+        ) from None
     schema = types.from_arrow_schema(predictor.schema())
     is_plain = len(schema) == 1
 

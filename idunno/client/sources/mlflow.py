@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument, Unavailable, from_code
+from idunno.base.installing.python import extra_command
 from idunno.base.tasks import RUN_MODULE, kill_process, start_process
 from idunno.client.files.transfer import Progress
 from idunno.client.sources import databricks
@@ -56,7 +57,7 @@ async def resolve(uri: str, stall_s: float) -> Resolved:
             "runs:/ID/PATH, and name the server in MLFLOW_TRACKING_URI"
         )
     if importlib.util.find_spec("mlflow") is None:
-        raise InvalidArgument(f"{uri} needs an extra: pip install 'idunno[mlflow]'")
+        raise InvalidArgument(f"{uri} needs an extra: run `{extra_command('mlflow')}`")
     response = await _ask(uri, None, stall_s, None)
     return Resolved(response.path, response.source, response.identity, response.followed)
 

@@ -11,6 +11,7 @@ from http.client import HTTPException
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes, urlsplit
 
+from idunno.base.installing.python import extra_command
 from idunno.base.text import one_line
 from idunno.base.version import VERSION
 from idunno.features.notify.core.markup import WITHOUT_MARKUP
@@ -77,7 +78,7 @@ def through_apprise(url: str, message: dict[str, Any] | None) -> str:
     try:
         import apprise
     except ImportError:
-        return "only http and https work without Apprise: run `pip install 'idunno[notify]'` on every node"
+        return f"only http and https work without Apprise: run `{extra_command('notify')}` on every node"
     sender = apprise.Apprise(asset=apprise.AppriseAsset(app_id="idunno", app_desc="idunno", http_redirects=False))
     if not sender.add([url]):
         return "Apprise does not accept the URL: `apprise -vv --dry-run URL` says why"

@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 import numpy as np
 from PIL import Image, JpegImagePlugin, TiffImagePlugin, UnidentifiedImageError, features
 
+from idunno.base.installing.python import extra_command
 from idunno.inputs.common.values import RowError
 
 PIXELS_MAX: Final = 64 * 1024 * 1024
@@ -128,7 +129,7 @@ def _open_boxes(content: bytes) -> Image.Image:
     try:
         import pillow_heif
     except ImportError:
-        raise RowError("is HEIC: convert it to JPEG, or install idunno[heic] on the workers") from None
+        raise RowError(f"is HEIC: convert it to JPEG, or run `{extra_command('heic')}` on the workers") from None
     pillow_heif.register_heif_opener()
     return Image.open(io.BytesIO(content), formats=("HEIF",))
 

@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from typing import Final
 
 from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.installing.python import extra_command
 from idunno.gateway.control.messages import GRPC
 from idunno.node.directory.config import HttpAddress, NodeConfig, http_addresses, parse_address
 from idunno.node.system.bind_host import bind_host
@@ -35,7 +36,7 @@ def parse_served(options: Sequence[str], nodes: int) -> Served:
         if not 1 <= len(ports) <= nodes:
             raise InvalidArgument(f"--serve {text}: a range has one port for each node, so 1 to {nodes} ports")
         if match[1] == GRPC and find_spec("h2") is None:
-            raise InvalidArgument(f"--serve {text} needs an extra: pip install 'idunno[grpc]'")
+            raise InvalidArgument(f"--serve {text} needs an extra: run `{extra_command('grpc')}`")
         for addresses, port in zip(served, ports, strict=False):
             if port in ports_of(served):
                 raise InvalidArgument(f"--serve names port {port} twice: give each address its own port")

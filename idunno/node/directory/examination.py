@@ -23,6 +23,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
 
+from idunno.base.installing.python import python_command
 from idunno.base.open_files import shortage
 from idunno.base.os_errors import reason
 from idunno.base.version import VERSION
@@ -143,7 +144,7 @@ def _tree_kernel() -> TreeKernel:
         return TreeKernel(why_missing=f"it did not load in {CHILD_S:g} s", next="run `idunno doctor` again")
     except OSError as error:
         return TreeKernel(why_missing=f"it was not checked: {reason(error)}", next="run `idunno doctor` again")
-    command = shlex.join([*PYTHON, "idunno.runtimes.trees.build"])
+    command = python_command("-P", "-m", "idunno.runtimes.trees.build")
     return TreeKernel(why_missing=why, next=f"build it again with `{command}`, then restart the node")
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
-from idunno.base.installing import extra_command
+from idunno.base.installing.python import extra_command
 from idunno.base.os_errors import reason
 from idunno.coordinator.api import Attention
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged

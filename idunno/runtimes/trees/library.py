@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import ctypes
 import json
-import shlex
 import sys
 from functools import cache
 
+from idunno.base.installing.python import python_command
 from idunno.runtimes.trees import build
 
 
@@ -40,7 +40,7 @@ def load() -> ctypes.CDLL:
 
 
 def _how_to_build() -> str:
-    command = shlex.join([sys.executable, "-P", "-m", build.__name__])  # -P: not a checkout in the current folder
+    command = python_command("-P", "-m", build.__name__)  # -P: not a checkout in the current folder
     return f"with gcc or clang installed, run `{command}`"
 
 

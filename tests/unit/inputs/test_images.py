@@ -175,7 +175,7 @@ def test_what_would_be_guessed_is_refused_with_the_cause(content: bytes, error: 
 
 def test_heic_without_its_reader_is_an_error_of_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(__import__("sys").modules, "pillow_heif", None)
-    with pytest.raises(RowError, match=r"convert it to JPEG, or install idunno\[heic\] on the workers"):
+    with pytest.raises(RowError, match=r"idunno\[heic\]"):
         pixels(b"\0\0\0\x18ftypheic\0\0\0\0mif1heic")
 
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.installing.python import extra_command
 
 if TYPE_CHECKING:
     from idunno.connectors.s3.client.temporary_credentials import TemporaryCredentials
@@ -113,7 +114,7 @@ def _credentials(given: Mapping[str, str], name: str, profile: Mapping[str, str]
 def with_botocore(module: str, purpose: str) -> ModuleType:
     """A module that imports botocore, which is missing after an upgrade without the extra."""
     if importlib.util.find_spec("botocore") is None:
-        raise InvalidArgument(f"{purpose} needs botocore: pip install 'idunno[s3]'")
+        raise InvalidArgument(f"{purpose} needs botocore: run `{extra_command('s3')}`")
     return importlib.import_module(f"idunno.connectors.s3.client.{module}")
 
 

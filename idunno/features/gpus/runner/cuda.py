@@ -11,6 +11,7 @@ from importlib.util import find_spec
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
+from idunno.base.installing.python import extra_command
 from idunno.models.hosted.devices import CUDA, Device, Gpu
 
 PROVIDER: Final = "CUDAExecutionProvider"
@@ -33,7 +34,7 @@ def discover() -> list[Gpu]:
     if os.path.exists(WSL_DEVICE) and not os.path.exists(f"{DEVICE_PREFIX}ctl"):
         raise ModelFailed(WSL_PROBLEM)
     if find_spec("pynvml") is None:
-        raise ModelFailed("nvidia-ml-py is not installed: install idunno with the extra `cuda`")
+        raise ModelFailed(f"nvidia-ml-py is not installed: run `{extra_command('cuda')}`")
     import pynvml
 
     try:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import ModelFailed
+from idunno.base.installing.python import extra_command
 from idunno.models.hosted.devices import VULKAN, Device, Gpu
 
 PROVIDER: Final = "WebGpuExecutionProvider"
@@ -47,7 +48,7 @@ class Adapter(NamedTuple):
 
 def discover() -> list[Gpu]:
     if find_spec("onnxruntime_ep_webgpu") is None:
-        raise ModelFailed("onnxruntime-ep-webgpu is not installed: install idunno with the extra `vulkan`")
+        raise ModelFailed(f"onnxruntime-ep-webgpu is not installed: run `{extra_command('vulkan')}`")
     loader, manifests = _loader(), _manifests()
     by_card: dict[object, Gpu] = {}  # two drivers may serve one card
     errors = []

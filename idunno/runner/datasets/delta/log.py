@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet
 
 from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.installing.python import extra_command
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.values import as_read
 from idunno.ipc.control import LogOpened, OpenLog
@@ -51,7 +52,7 @@ def open_log(request: OpenLog) -> LogOpened:
     try:
         from deltalake import DeltaTable
     except ImportError:
-        raise Unavailable("Delta Lake needs an extra: run `pip install 'idunno[delta]'` on every node") from None
+        raise Unavailable(f"Delta Lake needs an extra: run `{extra_command('delta')}` on every node") from None
     with tempfile.TemporaryDirectory() as folder, open(request.path, "rb") as copy:
         root = Path(folder)
         (root / SIDECARS).mkdir(parents=True)

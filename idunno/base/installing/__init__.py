@@ -1,0 +1,1 @@
+"""The commands with which a message tells the user to install something."""
