@@ -64,7 +64,7 @@ def test_a_container_avoids_nodes_that_are_off_or_broken_and_follows_a_repair(
         until(lambda: [member["containers"] for member in cluster.members()] == reports, "the report of n2")
         await_workers(cluster, "n1")
         findings = [one for one in cluster.json("doctor")["findings"] if one["check"] == "containers" and one["node"]]
-        assert [(one["node"], one["level"], "install runc" in one["text"]) for one in findings] == [
+        assert [(one["node"], one["level"], "hybrid mode" in one["text"]) for one in findings] == [
             ("n2", "warning", True)
         ]
 

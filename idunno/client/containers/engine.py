@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.base.installing.system import own_distribution
 from idunno.base.text import one_line
 from idunno.client.connection.base import Deadline
 from idunno.client.containers.processes import Outcome, run_command
@@ -32,7 +34,13 @@ _PLATFORM_QUERIES: Final = {
     DOCKER: (("version",), "{{.Server.Os}}/{{.Server.Arch}}"),
 }
 _DOCKER_VARIABLES: Final = {"BUILDKIT_PROGRESS": "plain", "BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
+EMULATOR_CRASH: Final = "qemu: uncaught target signal"
+EMULATOR_ADVICE: Final = (
+    "a program crashed under QEMU: on Apple silicon, let the engine use Rosetta (see `idunno docs reference/containers`), "
+    "or deploy from a machine with the workers' architecture"
+)
 _ADVICE: Final = {
+    EMULATOR_CRASH: EMULATOR_ADVICE,
     r"(?i)exec format error": "install qemu-user-static to build for another architecture, or build on such a machine",
     r"(?i)no space left": "free some disk space, or set TMPDIR to a larger disk",
     r"short-name .* (did not resolve|enforced)": "name the image with its registry, such as docker.io/",
@@ -183,10 +191,20 @@ async def find_engine() -> Engine:
         except Unavailable as error:
             faults.append(str(error))
     raise Unavailable(
-        f"this machine needs Podman or Docker to build or pull an image, but {', and '.join(faults)}: install or start "
-        "one (`sudo apt install podman`; on macOS and Windows, Podman Desktop or Docker Desktop), or deploy an image "
-        "that was saved elsewhere as image:./FILE.tar"
+        f"this machine needs Podman or Docker to build or pull an image, but {', and '.join(faults)}: "
+        f"{_how_to_get(chosen or PODMAN)}, or deploy an image that was saved elsewhere as image:./FILE.tar"
     )
+
+
+def _how_to_get(name: str) -> str:
+    if sys.platform == "darwin":
+        return "install or start Podman Desktop or Docker Desktop"
+    if shutil.which(name):
+        return f"start or repair {name}"
+    if name == DOCKER:
+        return f"install Docker, unset {ENGINE_VARIABLE}"
+    install = own_distribution().how_to_install([PODMAN])
+    return f"start Docker, {install}" if shutil.which(DOCKER) else install
 
 
 async def _probe(name: str) -> Engine:

@@ -12,7 +12,7 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Deadline
-from idunno.client.containers.engine import QUERY_S
+from idunno.client.containers.engine import EMULATOR_ADVICE, EMULATOR_CRASH, QUERY_S
 from idunno.client.containers.processes import Outcome, run_command
 from idunno.client.fetching.container_files import AddedFiles
 from idunno.client.fetching.exchange import exchange
@@ -119,7 +119,10 @@ class ContainerApp:
             else:
                 self._note_movement(observed.activity)
                 return observed
-        if "already in use" in self._running.result().indented.lower():
+        output = self._running.result().indented
+        if EMULATOR_CRASH in output:
+            raise ModelFailed(f"the container has ended, because {EMULATOR_ADVICE}")
+        if "already in use" in output.lower():
             raise ModelFailed("the container has ended, because its port is in use on this machine: free that port")
         raise ModelFailed("the container has ended: its command must start an HTTP server, and keep it running")
 

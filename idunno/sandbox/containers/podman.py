@@ -17,7 +17,7 @@ from idunno.base.tasks import start_process
 from idunno.sandbox.child.container import helper_command
 from idunno.sandbox.containers.configuration import error_in, search_path
 from idunno.sandbox.containers.enclosure import GIVEN
-from idunno.sandbox.containers.requirements import why_not, with_fix
+from idunno.sandbox.containers.requirements import why_not, why_old_podman, with_fix
 from idunno.sandbox.volumes.layout import FILES, SUBORDINATE, VOLUMES
 
 __all__ = ["FOLDER", "GIVEN", "Podman", "helper_variables", "remove_all", "why_not"]
@@ -51,7 +51,7 @@ class Podman:
 
     async def trial(self) -> str:
         """Start a real container. Returns the fault with its fix, or ""."""
-        if why := await asyncio.to_thread(why_not):
+        if why := await asyncio.to_thread(lambda: why_not() or why_old_podman()):
             return why
         try:
             await self._in_scratch("trial", [], COMMAND_S)

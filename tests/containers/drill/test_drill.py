@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from functools import partial
 
@@ -15,9 +16,10 @@ from tests.containers.drill.steps import Drill
 @pytest.mark.core
 def test_a_user_without_root_serves_a_container_through_the_death_of_the_leader(engine, tmp_path):
     with plain_machine(tmp_path) as machine, closing(Drill(machine, partial(save_tiny, engine))) as drill:
-        with pytest.raises(AssertionError, match=r"On n1, n2, n3: .*usermod --add-subuids"):
+        with pytest.raises(AssertionError, match=r"On n1, n2, n3: .*usermod --add-subuids") as refusal:
             drill.deploy(1)
-        machine.install_podman()
+        machine.sudo("sh", "-c", re.search("`sudo (usermod .*?)`", str(refusal.value))[1])
+        assert "changed" not in machine.install_podman()
         drill.deploy(1)
         drill.settle()
         drill.kill_container("n1")

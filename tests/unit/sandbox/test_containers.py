@@ -29,13 +29,12 @@ def test_a_user_without_subordinate_ids_is_offered_a_free_range(tmp_path, monkey
     ids.write_text("# a comment\nother:100000:65536\n")
     monkeypatch.setattr(requirements, "_ID_FILES", (ids, ids))
     monkeypatch.setattr(requirements, "_CONTAINER_MARKS", ())
+    monkeypatch.setattr(requirements, "_WITH_OLD_PODMAN", ())
     monkeypatch.setattr(requirements, "find_program", str)
     monkeypatch.setattr(os, "geteuid", lambda: pwd.getpwnam("nobody").pw_uid)
     assert "165536-231071 nobody" in requirements.why_not()
     ids.write_text("nobody:100000:65536\n")
     assert requirements.why_not() == ""
-    monkeypatch.setattr(requirements, "find_program", lambda name: None)
-    assert "install podman" in requirements.why_not()
 
 
 def test_podmans_home_is_removed_when_its_caller_is_killed(tmp_path):

@@ -32,7 +32,7 @@ def install(tmp_path, monkeypatch):
 @pytest.mark.real_time
 async def test_a_client_without_its_daemon_is_no_engine(install):
     install(docker="echo Cannot connect; exit 1")
-    with pytest.raises(Unavailable, match=r"podman is not installed.*Cannot connect.*apt install podman"):
+    with pytest.raises(Unavailable, match=r"podman is not installed.*Cannot connect.*install .*podman"):
         await find_engine()
 
 
@@ -101,3 +101,10 @@ def test_a_slow_image_is_told_where_its_timeout_goes(path, way):
     error = ModelFailed(how_to_raise("load_timeout"))
     explain_failure(error, FoundModel("web", []), ProjectOptions(path=path))
     assert way in str(error)
+
+
+@pytest.mark.real_time
+async def test_a_crash_under_emulation_leads_to_rosetta(install):
+    install(podman="echo 'qemu: uncaught target signal 11 (Segmentation fault) - core dumped'; exit 139")
+    with pytest.raises(InvalidArgument, match="Rosetta"):
+        await Engine("podman", "linux/arm64").build(BuiltImages("tag"), ["."], "linux/amd64", Deadline(60, 60), print)

@@ -21,14 +21,26 @@ add_ids() {
   echo "changed: $file"
 }
 
+too_old() {
+  echo "$1: containers need Podman 4.3, so use a system that has it, such as Ubuntu 24.04 or Debian 12" >&2
+  exit 1
+}
+
+system=$(. /etc/os-release && echo "$ID ${VERSION_ID:-}")
 set --
-if lacks podman; then set -- podman; fi
-if ! lacks apt-get; then
-  if lacks runc; then set -- "$@" runc; fi
-  if lacks newuidmap; then set -- "$@" uidmap; fi
+if lacks podman; then
+  case $system in "ubuntu 22.04" | "debian 11") too_old "$system offers only Podman 3" ;; esac
+  set -- podman
+else
+  version=$(podman --version)
+  case ${version##* } in [0-3].* | 4.[0-2].*) too_old "this host has $version" ;; esac
 fi
+# Podman's package brings crun, which suffices on cgroup v2.
+if lacks runc && [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then set -- "$@" runc; fi
+if lacks newuidmap && ! lacks apt-get; then set -- "$@" uidmap; fi
 if [ $# -gt 0 ]; then
   if lacks apt-get; then
+    if [ "${system% *}" = amzn ] && lacks podman; then dnf install --assumeyes spal-release >/dev/null; fi
     dnf install --assumeyes "$@" >/dev/null
   elif ! apt_install "$@" >/dev/null 2>&1; then
     timeout 120 apt-get update >/dev/null
