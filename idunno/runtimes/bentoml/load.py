@@ -10,7 +10,6 @@ import inspect
 import math
 import os
 import shutil
-import tarfile
 import tempfile
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -23,7 +22,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import JSON, TensorSpec
-from idunno.runtimes.bentoml import bundles
+from idunno.runtimes.bentoml import archives, bundles
 from idunno.runtimes.bentoml.find import BUNDLE
 from idunno.runtimes.python.asynchronous import waited
 from idunno.runtimes.python.load import enter
@@ -41,8 +40,7 @@ def load(setup: Setup) -> Predictor:
     if setup.entry.is_dir():
         shutil.copytree(setup.entry, folder, copy_function=os.symlink, dirs_exist_ok=True)
     else:
-        with tarfile.open(setup.entry) as archive:
-            archive.extractall(folder, filter="data")
+        archives.unpack(setup.entry, folder)
     os.environ.update(BENTOML_HOME=tempfile.mkdtemp(), BENTOML_DO_NOT_TRACK="true")
     import bentoml
 

@@ -1,11 +1,15 @@
 # The rows of a table for an entry point of BentoML. `scripts/test --models` has BentoML itself.
 from __future__ import annotations
 
+import io
 import math
+import tarfile
 
 import numpy as np
 import pytest
 
+from idunno.base.errors import ModelFailed
+from idunno.runtimes.bentoml.archives import unpack
 from idunno.runtimes.bentoml.load import TableRows
 
 
@@ -34,3 +38,29 @@ def test_arguments_stay_as_they_are():
 def test_the_error_is_that_of_the_row_as_it_was_given():
     with pytest.raises(IndexError):
         entry(lambda row: row[0].real + row[5]).call([1, 2])
+
+
+def unpacked(folder, *members):
+    """`members`: the name, type and link target of each."""
+    with tarfile.open(folder / "a.bento", "w:gz") as archive:
+        for name, kind, target in members:
+            member = tarfile.TarInfo(name)
+            member.type, member.linkname, member.size = kind, target, int(kind == tarfile.REGTYPE)
+            archive.addfile(member, io.BytesIO(b"x"))
+    unpack(folder / "a.bento", folder / "out")
+    return folder / "out"
+
+
+def test_an_archive_is_unpacked_with_its_links(tmp_path):
+    files = [(".", tarfile.DIRTYPE, ""), ("./src/a", tarfile.REGTYPE, "")]
+    folder = unpacked(tmp_path, *files, ("soft", tarfile.SYMTYPE, "src"), ("hard", tarfile.LNKTYPE, "./src/a"))
+    assert [(folder / name).read_text() for name in ("src/a", "soft/a", "hard")] == ["x"] * 3
+
+
+@pytest.mark.parametrize(
+    "member", [("../a", tarfile.REGTYPE, ""), ("a", tarfile.SYMTYPE, ".."), ("a", tarfile.FIFOTYPE, "")]
+)
+def test_an_archive_gives_only_files_inside_its_folder(tmp_path, member):
+    with pytest.raises(ModelFailed):
+        unpacked(tmp_path, member)
+    assert list(tmp_path.rglob("a")) == []
