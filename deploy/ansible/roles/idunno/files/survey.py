@@ -6,10 +6,15 @@ import os
 import subprocess
 import sys
 import time
+from importlib.util import find_spec
 from pathlib import Path
 
 STARTING_S = 10
 """A node that systemd has restarted more recently counts as one that keeps crashing."""
+GET_PYTHON = (
+    'install a Python as "Install for all users" in docs/getting-started/installation.md shows, '
+    "and set `idunno_python: /opt/idunno-env/bin/python`"
+)
 
 
 def read(path):
@@ -24,12 +29,17 @@ def is_running(unit):
 
 
 if sys.version_info < (3, 11):  # noqa: UP036
-    sys.exit("idunno needs Python 3.11 or later: install one, and set idunno_python")
+    sys.exit(f"idunno needs Python 3.11 or later: {GET_PYTHON}")
 node, prefix = map(Path, sys.argv[1:])
 head = "# Written by `idunno service install` for "
 texts = {file.name: read(file) for file in Path("/etc/systemd/system").glob("*.service") if not file.is_symlink()}
 units = [name for name, text in sorted(texts.items()) if text.startswith(f"{head}{node}. ")]
 cluster = json.loads(read(node / "identity.json") or '{"cluster": ""}')["cluster"]
+if sys.version_info.releaselevel != "final" and not cluster:  # as Ubuntu 22.04's python3.11
+    sys.exit(f"{sys.executable} is a pre-release: {GET_PYTHON}")
+if find_spec("ensurepip") is None and not cluster:  # only Debian and Ubuntu split it off
+    command = f"sudo apt update && sudo apt install python3.{sys.version_info.minor}-venv"
+    sys.exit(f"{sys.executable} cannot create environments: run `{command}`")
 others = [name for name, text in texts.items() if text.startswith(head) and name not in units]
 if others and not cluster:
     sys.exit(f"{others[0]} runs a node outside {node}: set idunno_dir to its directory, or remove that unit")
