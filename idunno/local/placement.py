@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import sys
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from idunno.base.errors import ModelFailed
 from idunno.features.secrets.runner import variables_of
 from idunno.local.fetched import has_fetched
 from idunno.local.forks import may_have_lost_threads
@@ -19,6 +21,7 @@ from idunno.models.signature import Signature
 from idunno.runtimes.sklearn.load import is_alone
 
 BOOSTERS: Final = frozenset(("xgboost", "lightgbm", "catboost"))
+ON_ONNXRUNTIME: Final = frozenset(("onnx", "encoder"))
 NO_TELEMETRY: Final = "ORT_DISABLE_TELEMETRY"
 
 Placed: TypeAlias = InProcess | InChild
@@ -26,6 +29,11 @@ Placed: TypeAlias = InProcess | InChild
 
 def place(kind: str, folder: Path, signature: Signature | None) -> Placed:
     """Raises InvalidArgument, ModelFailed, DeadlineExceeded."""
+    if kind in ON_ONNXRUNTIME and find_spec("onnxruntime") is None:
+        raise ModelFailed(
+            "it runs on onnxruntime, which is not installed, and on a Mac needs Apple silicon and macOS 14: "
+            "deploy the model, and call it in the cluster"
+        )
     if may_have_lost_threads() or has_fetched(folder) or not _fits_in_process(kind, folder):
         return InChild(kind, folder, _threads(), signature)
     if kind == "onnx" and "onnxruntime" not in sys.modules and NO_TELEMETRY not in os.environ:

@@ -34,7 +34,9 @@ def test_every_line_is_one_version_from_any_index(pins):
 
 
 @pytest.mark.parametrize("python", PYTHONS)
-@pytest.mark.parametrize(("system", "machine"), [("Linux", "x86_64"), ("Linux", "aarch64"), ("Darwin", "arm64")])
+@pytest.mark.parametrize(
+    ("system", "machine"), [("Linux", "x86_64"), ("Linux", "aarch64"), ("Darwin", "arm64"), ("Darwin", "x86_64")]
+)
 def test_every_requirement_has_one_pin_in_its_range(pins, requirements, python, system, machine):
     environment = {
         "python_version": python,
@@ -53,3 +55,14 @@ def test_every_requirement_has_one_pin_in_its_range(pins, requirements, python, 
         version = versions.get(canonicalize_name(requirement.name))
         assert version is not None, f"{requirement} has no pin: run scripts/constraints"
         assert version in requirement.specifier, f"{requirement} is pinned to {version}: run scripts/constraints"
+
+
+@pytest.mark.parametrize("machine", ["x86_64", "arm64"])
+@pytest.mark.parametrize("darwin", range(20, 27))
+def test_a_mac_is_asked_only_for_releases_with_a_wheel(machine, darwin):
+    kernel = f"Darwin Kernel Version {darwin}.6.0: Mon Jul 29 21:14:30 PDT 2024; root:xnu-10063.141.2~1/RELEASE"
+    mac = {"sys_platform": "darwin", "platform_machine": machine, "platform_version": kernel}
+    core = map(Requirement, PROJECT["dependencies"])
+    wanted = {one.name: one.specifier for one in core if one.marker is None or one.marker.evaluate(mac)}
+    assert ("onnxruntime" in wanted) == (machine == "arm64" and darwin >= 23)
+    assert ("49.0.0" in wanted["cryptography"]) == (machine == "arm64")
