@@ -13,7 +13,7 @@ class Finding(msgspec.Struct, AsDataclass, frozen=True):
     check: str
     """nodes | ports | links | gateway links | clocks | http | access | disk space | disk speed |
     file limits | versions | certificates | sandbox | tree kernel | locations | gpus | containers |
-    zones"""
+    zones | service"""
     level: str  # ok | warning | problem
     text: str
     next: str = ""  # what to do
