@@ -12,6 +12,7 @@ CONNECTOR = "from idunno.connectors.registry import CONNECTORS; CONNECTORS[{!r}]
 USES = {
     "h2": "from idunno.node.admin.local_ports import parse_served; parse_served(['grpc@8500'], 1)",
     "obstore": CONNECTOR.format("s3"),
+    "botocore": "from idunno.connectors.s3.client.settings import with_botocore; with_botocore('lenient', 'it')",
     "redis": CONNECTOR.format("redis"),
     "confluent-kafka": CONNECTOR.format("kafka"),
     "adbc-driver-postgresql": CONNECTOR.format("postgres"),
