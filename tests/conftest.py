@@ -32,7 +32,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # doubles the CPU time of the tests of models.
 os.environ.update(OMP_WAIT_POLICY="passive", OPENBLAS_NUM_THREADS="1")
 
-collect_ignore = ["containers", "deploy", "releases"]  # they build images and environments, so they run only when named
+# They build images, disks and environments, so they run only when named.
+collect_ignore = ["containers", "deploy", "machines", "releases"]
 
 CLOCKS = {"real_time": "asyncio", "virtual_time": "virtual"}
 """The loop of each mark."""
