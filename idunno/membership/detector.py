@@ -49,8 +49,8 @@ from idunno.membership.core.events import (
 from idunno.membership.core.messages import State, WholeList, decode, decode_list, encode
 from idunno.membership.core.swim import Swim
 from idunno.membership.tcp_fallback import ExchangeBytes, Talks, TcpProbe
+from idunno.wire.listening.sockets import open_udp
 from idunno.wire.sealed_datagrams import DATAGRAM_BYTES_MAX
-from idunno.wire.sockets import open_udp
 
 log = logging.getLogger("idunno.membership")
 

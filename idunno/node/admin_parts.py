@@ -11,7 +11,6 @@ from idunno.features.gpus.service.checks import GpuChecks
 from idunno.features.health.service.exchange import HealthExchange, why_unhealthy
 from idunno.features.health.service.own_report import OwnReport
 from idunno.features.network.service import NetworkService
-from idunno.features.network.survey import NetworkSurvey
 from idunno.features.notify.service.delivery import Delivery
 from idunno.features.notify.service.handlers import TargetService
 from idunno.features.notify.service.notifier import Notifier
@@ -21,6 +20,7 @@ from idunno.node.parts import Parts
 from idunno.node.services.backup import BackupService
 from idunno.node.services.clock import ClockService
 from idunno.node.services.dump import DumpService, consensus_state, software, work_in_progress
+from idunno.node.services.network_survey import NetworkSurvey
 from idunno.node.services.status import StatusService
 
 

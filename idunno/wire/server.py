@@ -49,10 +49,10 @@ from idunno.wire.calls import (
 from idunno.wire.codec import Greeting, encode
 from idunno.wire.connection import CLOSE_S, Link, Wire
 from idunno.wire.frames import Frame, FrameDecoder, Kind
+from idunno.wire.listening.shared_port import SharedPort
+from idunno.wire.listening.sockets import serve_tcp
 from idunno.wire.local_user import local_actor
 from idunno.wire.server_session import Dispatch, Serving
-from idunno.wire.shared_port import SharedPort
-from idunno.wire.sockets import serve_tcp
 
 log = logging.getLogger("idunno.wire")
 

@@ -139,7 +139,7 @@ def test_a_full_run_has_every_tier_of_every_folder(tmp_path):
     status, calls = run_with_fakes(tmp_path, "scripts/test", "--full", programs=CHECKERS | GREP)
     assert status == 0
     folders = {path.relative_to(TOP).parts[1] for path in TOP.glob("tests/**/test_*.py")}
-    for folder in folders - {"clients", "containers", "deploy", "models", "releases"}:
+    for folder in folders - {"clients", "containers", "deploy", "machines", "models", "releases"}:
         for tier in TIERS if folder in FAST_FOLDERS else ("smoke", "slow"):
             assert sum(f"--tier {tier} " in call and f"tests/{folder}" in call for call in calls) == 1, (folder, tier)
 

@@ -447,8 +447,8 @@ def _with_settings(request: DeployRequest) -> tuple[DeployRequest, bool, Earlier
 async def _read_settings(
     request: DeployRequest, where: str | None, timeout_s: float
 ) -> tuple[DeployRequest, bool, Earlier | None]:
+    from idunno.client.deploy.checking import port_refusals
     from idunno.client.deploy.container_choice import remembers_container
-    from idunno.client.deploy.ports import port_refusals
     from idunno.client.fetching.planning import earlier_files
     from idunno.client.serving.stored import kept_files
     from idunno.features.config.client import config_of

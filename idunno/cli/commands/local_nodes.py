@@ -6,7 +6,6 @@ import re
 import shlex
 import sys
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -362,7 +361,10 @@ def join(
             return
         if beside is not None and "http" not in given:
             given["http"] = str(next(local_ports.free_addresses(())))  # not that of a neighbour
-        join_at = partial(init_and_join.join, address, token, path, name=name, advertise=advertise or "", **given)
+
+        def join_at(own_address: str) -> dict[str, str]:
+            return init_and_join.join(address, token, path, own_address, name, advertise or "", **given)
+
         response = join_at(listen) if listen else join_at_open_port(address, join_at)
     finally:
         if beside is not None:

@@ -1,13 +1,15 @@
-"""The first step of a deploy: refuses a request before anything is downloaded or uploaded."""
+"""The checks that refuse a deploy before anything is uploaded; most also before any download."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import Incompatible, InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
+from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.deploy.container_choice import NO_GPU, choose_container, path_of
+from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.fetching.planning import Earlier, check_can_fetch, earlier_files, export_at
 from idunno.client.serving.signatures import check_reference
@@ -16,10 +18,15 @@ from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.core import rules
 from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
+from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.models.fetched.fitting import Misfit
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import GPU
+from idunno.models.hosted.network import remedy
 from idunno.models.hosted.volumes import check_one_process
+from idunno.models.hosted.web import WEB
+from idunno.models.kinds import FoundModel, kind
 from idunno.scheduler.api.canary import CanaryRule
 
 
@@ -69,6 +76,30 @@ async def _check_fetch(client: Base, request: DeployRequest) -> Earlier | None:
         except Misfit as misfit:
             raise misfit.refusal() from None
     return earlier
+
+
+async def port_refusals(client: Base, request: DeployRequest) -> PortRefusals:
+    try:
+        return await client._call(CHECK_PORTS, CheckPorts(request.model, request.needs))
+    except Incompatible:  # before 0.7.0, only the workers refuse a version
+        return PortRefusals()
+
+
+async def check_ports(client: Base, request: DeployRequest, config: ModelConfig, found: FoundModel, hint: Hint) -> None:
+    """Refuse ports that no worker's sandbox can give, once the kind is known. It also asks for an
+    app without ports, since its hint may add some. Raises ModelFailed."""
+    has_ports, is_app = bool(request.ports or config.network), found.runtime == WEB
+    if found.image is not None or not (has_ports or is_app) or not kind(found.runtime).runs_code:
+        return
+    refusals = await port_refusals(client, request)
+    if refusals.has_relay and is_app:
+        hint.set_ports_need_container()
+    if has_ports and refusals.reasons:
+        node, reason = min(refusals.reasons.items())
+        raise ModelFailed(
+            f"{request.model} would get no network on {some_of(sorted(refusals.reasons))}. On {node}, {reason}: "
+            f"{remedy(has_relay=refusals.has_relay, is_app=is_app)}"
+        )
 
 
 def _check_arguments(request: DeployRequest) -> None:

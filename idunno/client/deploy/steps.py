@@ -7,12 +7,11 @@ from dataclasses import replace
 
 from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.deploy.announcing import announce_plan
-from idunno.client.deploy.checking import check_request
+from idunno.client.deploy.checking import check_ports, check_request
 from idunno.client.deploy.fetched import add_fetched
 from idunno.client.deploy.finding import find_source
 from idunno.client.deploy.hint import Hint, hinting, warn_of_needs
 from idunno.client.deploy.planning import plan_version
-from idunno.client.deploy.ports import check_ports
 from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files

@@ -199,7 +199,7 @@ class DoctorService:
         tried, _ = await self._node.call_all(invitations, TRY_GATEWAYS, TryGateways(invitations), timeout_s=STEP_S)
         blocked = {(link.source, link.target) for link in of_nodes if link.tcp}  # they have their own finding
         links = [
-            GatewayLink(names[source], names[target], invitations[target], error)
+            GatewayLink(names[source], names[target], invitations[target].is_node_port, error)
             for source, response in tried.items()
             for target, error in response.errors.items()
             if (names[source], names[target]) not in blocked

@@ -6,7 +6,7 @@ import asyncio
 
 from idunno.gateway.control.messages import Invitation
 from idunno.wire.certificates import client_context, fingerprint
-from idunno.wire.shared_port import GATEWAY_MARK
+from idunno.wire.listening.shared_port import GATEWAY_MARK
 
 
 async def dial_gateway(invitation: Invitation, protocol: asyncio.BaseProtocol) -> asyncio.Transport:

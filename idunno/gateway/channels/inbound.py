@@ -23,7 +23,7 @@ from idunno.gateway.http.tls import own_context
 from idunno.gateway.inference.core.request import InferenceRequest
 from idunno.ipc.inference import TunnelFrame
 from idunno.ipc.tunnels import WINDOW_BYTES, Tunnels
-from idunno.wire.sockets import serve_tcp
+from idunno.wire.listening.sockets import serve_tcp
 
 log = logging.getLogger("idunno.gateway")
 

@@ -206,7 +206,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True):
     fingerprint: bytes = b""
     ticket: bytes = b""
     is_node_port: bool = False
-    """Whether the port is that of the node (wire/shared_port.py)."""
+    """Whether the port is that of the node (wire/listening/shared_port.py)."""
     error: str = ""
     """Why the gateway cannot listen."""
 

@@ -32,8 +32,8 @@ from idunno.features.doctor.core.findings import Facts, SandboxTrial, TreeKernel
 from idunno.ipc.spawn import child_environment, ending
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.identity import IDENTITY_FILE
+from idunno.node.directory.keyless import keyless_findings
 from idunno.node.directory.unit_findings import unit_findings
-from idunno.node.gateway.keyless import keyless_findings
 
 TEST_BYTES: Final = 8 * 1024 * 1024
 PIECE_BYTES: Final = 2 * 1024 * 1024

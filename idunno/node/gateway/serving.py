@@ -20,12 +20,12 @@ from idunno.gateway.control.messages import GRPC, WEB_APP, Address, Listen, Read
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.tls import http_context
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
+from idunno.node.directory.keyless import keyless_problem
 from idunno.node.gateway.addresses import Addresses, HttpAddresses
 from idunno.node.gateway.app_addresses import AppAddresses
 from idunno.node.gateway.applications import AllStats
 from idunno.node.gateway.certificate import HttpCertificate
 from idunno.node.gateway.invitations import GatewayInvitations
-from idunno.node.gateway.keyless import keyless_problem
 from idunno.node.gateway.predictions import RpcPredictions
 from idunno.node.gateway.probes import why_silent
 from idunno.node.gateway.readiness import readiness_of

@@ -23,7 +23,7 @@ from idunno.coordinator.state_machine.schema.records import TokenRecord
 from idunno.node.directory.config import parse_address
 from idunno.node.system.bind_host import bind_host
 from idunno.wire.calls import Call, Caller, Registrar, Role
-from idunno.wire.sockets import open_udp, serve_tcp
+from idunno.wire.listening.sockets import open_udp, serve_tcp
 
 NONCE_BYTES: Final = 16
 TRY_S: Final = 3.0

@@ -52,7 +52,7 @@ def _may_systemd(path: Path, kind: str, permission: str) -> bool:
     return bool(int(allowed, 16) & bit or int(flags, 16) & PERMISSIVE_DOMAIN)
 
 
-def _ask_kernel(question: str) -> str:
+def _ask_kernel(query: str) -> str:
     with open(SELINUXFS / "access", "r+b", buffering=0) as access:
-        access.write(question.encode())
+        access.write(query.encode())
         return access.readall().decode()

@@ -24,9 +24,8 @@ from idunno.coordinator.state_machine.schema.records import (
     deployer_of,
     has_one_process,
 )
-from idunno.features.network.core import NetworkSupport
+from idunno.models.hosted.network import NetworkFor, NetworkSupport
 from idunno.scheduler.core.common.config import SchedulerConfig
-from idunno.scheduler.core.common.messages import NetworkFor
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned

@@ -13,8 +13,8 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
-from idunno.features.network.core import remedy, support_of
 from idunno.models.hosted.access import PORTS_VARIABLE, port_list
+from idunno.models.hosted.network import remedy, support_of
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
 from idunno.models.requirements.pip_settings import NAME_SERVICE

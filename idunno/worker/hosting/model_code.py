@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, null
 
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.features.network.core import NetworkSupport
+from idunno.models.hosted.network import NetworkSupport
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.process_spec import Fetched, Network
 

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from idunno.node.directory.config import NodeConfig, load_config, save_config
-from idunno.node.gateway.keyless import keyless_findings
+from idunno.node.directory.keyless import keyless_findings
 from idunno.node.system.bind_host import bind_host
 
 

@@ -12,8 +12,8 @@ from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
 from idunno.gateway.channels.outbound import OutboundPeer
 from idunno.wire.calls import Empty
+from idunno.wire.listening.shared_port import GATEWAY_MARK
 from idunno.wire.rpc import Limits, connect_tcp
-from idunno.wire.shared_port import GATEWAY_MARK
 from tests.unit.wire.support import LOOPS, WHO, cluster, serving_tls, until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.parametrize("loop", LOOPS)]

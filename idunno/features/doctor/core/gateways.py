@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 
 from idunno.base.text import some_of
 from idunno.features.doctor.api import Finding
-from idunno.gateway.control.messages import Invitation
 
 CHECK: Final = "gateway links"
 
@@ -18,7 +17,7 @@ class GatewayLink(NamedTuple):
 
     source: str
     target: str
-    invitation: Invitation
+    is_node_port: bool  # False: the target has a `gateway_port`
     error: str  # "" if it works
 
 
@@ -42,7 +41,7 @@ def _unreachable(links: Sequence[GatewayLink]) -> Finding:
     text = (
         f"{sources} cannot reach its gateway, so its apps get no WebSockets or large uploads from there: {first.error}"
     )
-    if first.invitation.is_node_port:
+    if first.is_node_port:
         step = "run this again; if it stays, let firewalls and proxies pass all TCP to the node's port, not only TLS"
     else:
         step = "set `gateway_port = 0` in its node.toml and restart it, so that it needs only the node's port"

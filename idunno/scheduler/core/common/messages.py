@@ -1,7 +1,7 @@
 # Calls between workers and the scheduler. The calls of clients are in api/.
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -12,6 +12,7 @@ from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.needs import ANY_NODE, Needs
+from idunno.models.hosted.network import NetworkFor
 from idunno.wire.calls import Empty, Method, Role
 
 Key: TypeAlias = tuple[str, int]  # model, version
@@ -101,10 +102,6 @@ class Kept(msgspec.Struct, frozen=True):
     model: str
     version: int
     processes: int
-
-
-NetworkFor: TypeAlias = Literal["all", "admins", "nobody"]
-"""Whose versions with ports a worker takes."""
 
 
 class Poll(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ from typing import Final
 from idunno.base.ids import NodeId, check_label
 from idunno.coordinator.state_machine import fitting
 from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
-from idunno.features.network.core import NetworkSupport
+from idunno.models.hosted.network import NetworkSupport
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Empty, Method, Role, left_s
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Literal, TypeAlias
+
 import msgspec
 
-from idunno.scheduler.core.common.messages import NetworkFor
+NetworkFor: TypeAlias = Literal["all", "admins", "nobody"]
+"""Whose versions with ports a worker takes."""
 
 
 class NetworkSupport(msgspec.Struct, frozen=True):
