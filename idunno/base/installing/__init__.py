@@ -1,1 +1,1 @@
-"""The commands with which a message tells the user to install something."""
+"""What this machine has installed, and the commands that install what is missing."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import re
-import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Final
 from urllib.parse import quote
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.installing.certificates import system_ca_file
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.dockerfiles.index_access import credentials_in
@@ -92,7 +92,6 @@ def user_certificates(environment: Mapping[str, str]) -> bytes:
             content += b"".join(file.read_bytes() for file in files)
         except OSError as error:
             raise InvalidArgument(f"{name} names {place} ({error.strerror}): correct it, or unset it") from None
-    public = Path(ssl.get_default_verify_paths().openssl_cafile)
-    if content and public.is_file():
-        content += public.read_bytes()
+    if content and (public := system_ca_file()):
+        content += Path(public).read_bytes()
     return b"".join(one + b"\n" for one in dict.fromkeys(_CERTIFICATE.findall(content)))

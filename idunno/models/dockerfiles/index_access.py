@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
+from idunno.base.installing.certificates import trusted_ca_file
 from idunno.base.text import some_of
 from idunno.models.dockerfiles.project import Project
 from idunno.models.dockerfiles.syntax import SECRETS
@@ -134,9 +135,7 @@ def _certificates(project: Project, settings: Mapping[str, str]) -> bytes:
     own = b"".join(_content(project, file) for file in files)
     if not own:
         return b""
-    import ssl
-
-    public = _content(project, ssl.get_default_verify_paths().cafile or "")
+    public = _content(project, trusted_ca_file() or "")
     return b"".join(one + b"\n" for one in dict.fromkeys(_CERTIFICATE.findall(own + public)))
 
 

@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from idunno.base.errors import ModelFailed
+from idunno.base.installing.certificates import trusted_ca_file
 from idunno.base.os_errors import reason
 from idunno.models.hosted.access import PORTS_VARIABLE, port_list
 from idunno.models.hosted.network import remedy, support_of
@@ -62,9 +63,9 @@ class GrantedNetwork:
 
     def _certificates(self) -> dict[str, str]:
         """The variables that lead libraries to the system's CAs, also those with their own."""
-        system = ssl.get_default_verify_paths()
-        bundle = self._variables.get("REQUESTS_CA_BUNDLE") or system.cafile
-        paths = {"SSL_CERT_FILE": system.cafile, "SSL_CERT_DIR": system.capath, "REQUESTS_CA_BUNDLE": bundle}
+        file, folder = trusted_ca_file(), ssl.get_default_verify_paths().capath
+        bundle = self._variables.get("REQUESTS_CA_BUNDLE") or file
+        paths = {"SSL_CERT_FILE": file, "SSL_CERT_DIR": folder, "REQUESTS_CA_BUNDLE": bundle}
         return {name: os.path.abspath(path) for name, path in paths.items() if path}
 
 

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from idunno.base.errors import ModelFailed
+from idunno.base.installing.certificates import trusted_ca_file
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.kinds.upstream import CA_VARIABLE, FILE, FILE_BYTES_MAX, Upstream
 from idunno.models.requirements.pip_settings import NAME_SERVICE
@@ -38,8 +39,8 @@ def settings_file(assignment: Assignment, files: Sequence[ModelFile], *, is_admi
 
 def network_for(upstream: Upstream, variables: Mapping[str, str]) -> Network:
     """`variables`: those of the node. It blocks on the disk. Raises ModelFailed."""
-    system = ssl.get_default_verify_paths()
-    trusted = {"SSL_CERT_FILE": system.cafile, "SSL_CERT_DIR": system.capath, CA_VARIABLE: variables.get(CA_VARIABLE)}
+    file, folder = trusted_ca_file(), ssl.get_default_verify_paths().capath
+    trusted = {"SSL_CERT_FILE": file, "SSL_CERT_DIR": folder, CA_VARIABLE: variables.get(CA_VARIABLE)}
     given = {name: os.path.abspath(path) for name, path in trusted.items() if path}
     if CA_VARIABLE in given and not os.path.isfile(given[CA_VARIABLE]):
         raise ModelFailed(f"{CA_VARIABLE} of this node names no file: correct it, and restart the node")

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.installing.certificates import trusted_ca_file
 from idunno.base.installing.python import extra_command
 
 if TYPE_CHECKING:
@@ -75,7 +76,7 @@ def find_settings(environment: Mapping[str, str]) -> Settings:
     region = given.get("AWS_REGION") or given.get("AWS_DEFAULT_REGION") or profile.get("region") or "us-east-1"
     bundle = given.get("AWS_CA_BUNDLE") or profile.get("ca_bundle")
     certificates = _certificates(bundle) if bundle and not endpoint.startswith("http://") else ""
-    ca_file = str(Path(bundle).expanduser()) if bundle and certificates else ssl.get_default_verify_paths().cafile
+    ca_file = str(Path(bundle).expanduser()) if bundle and certificates else trusted_ca_file()
     return Settings(endpoint, region, certificates, _credentials(given, name, profile, region), ca_file)
 
 
