@@ -6,6 +6,8 @@ import os
 import struct
 from typing import Final, NamedTuple
 
+from idunno.base.memory_files import memory_file
+
 _SUMS: Final = struct.Struct("dqqq")
 _CHANGE: Final = struct.Struct("q200s201s")
 CHANGES_MAX: Final = 16
@@ -32,7 +34,7 @@ class UsageFile:
     """The memory file. It reads as zeros before the first write, and after `close`."""
 
     def __init__(self, descriptor: int | None = None) -> None:
-        self.descriptor = os.memfd_create("container usage") if descriptor is None else descriptor
+        self.descriptor = memory_file("container usage") if descriptor is None else descriptor
 
     def write(self, usage: Usage) -> None:
         os.pwrite(self.descriptor, _SUMS.pack(*usage), 0)

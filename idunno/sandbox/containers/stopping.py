@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from idunno.sandbox.containers.pidfds import pidfd_send_signal
+
 ENDED: Final = (FileNotFoundError, ProcessLookupError)
 """The errors from the folder of a process that has just ended."""
 _SIGTERM_BIT: Final = 1 << (signal.SIGTERM - 1)
@@ -54,6 +56,6 @@ def _send(process: Path, number: int) -> None:
     with suppress(*ENDED):
         descriptor = os.open(process, os.O_RDONLY)
         try:
-            signal.pidfd_send_signal(descriptor, number)
+            pidfd_send_signal(descriptor, number)
         finally:
             os.close(descriptor)

@@ -8,7 +8,6 @@ ends the process. It names no file, since a name may be anybody's data.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import signal
 import sys
@@ -22,6 +21,7 @@ from typing import Final
 from idunno.base.errors import Corrupt
 from idunno.ipc.parent import die_with
 from idunno.sandbox.containers.commands import remove_folder
+from idunno.sandbox.containers.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.users import new_users
 from idunno.sandbox.volumes import owners, packing, parts, trees
 from idunno.sandbox.volumes.layout import FILES, MIRROR
@@ -85,7 +85,7 @@ class Jobs:
         """Respond with the size again and again. Kill the runner when the lease ends, which a
         hanging node would not. Each further line is a new deadline, by CLOCK_BOOTTIME."""
         self._deadline_s = deadline_s
-        threading.Thread(target=self._end_at_deadline, args=[os.pidfd_open(runner)], daemon=True).start()
+        threading.Thread(target=self._end_at_deadline, args=[pidfd_open(runner)], daemon=True).start()
         threading.Thread(target=self._report_sizes, daemon=True).start()
         for line in sys.stdin.buffer:
             self._deadline_s = json.loads(line)[0]
@@ -101,7 +101,7 @@ class Jobs:
         while time.clock_gettime(time.CLOCK_BOOTTIME) < self._deadline_s:
             time.sleep(CHECK_S)
         with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(runner, signal.SIGKILL)
+            pidfd_send_signal(runner, signal.SIGKILL)
 
     def _report_sizes(self) -> None:
         while True:
