@@ -25,6 +25,12 @@ WAITS = "import sys; sys.stdin.read()"
 FAILS = "import sys; sys.exit('error: no room on this disk')"
 
 
+@pytest.fixture(autouse=True)
+def own_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`node run --shell` records its node there."""
+    monkeypatch.setenv("IDUNNO_HOME", str(tmp_path / "home"))
+
+
 def a_node(directory: Path, cluster: str = "ab" * 16) -> Path:
     directory.mkdir(parents=True)
     write_identity(directory, Identity(1, cluster, new_node_id()))
