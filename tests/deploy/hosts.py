@@ -54,10 +54,10 @@ def make_tree():
         (TREE / "etc/machine-id").write_text("")
         run("systemctl", "--root", TREE, "mask", "timers.target")
         run("chroot", TREE, "/usr/sbin/useradd", "--create-home", "admin")
-    if not any(TREE.glob("var/cache/apt/archives/podman_*")):  # the hosts reach no mirror
-        download = ["install", "--download-only", "--yes", "--no-install-recommends", "podman", "runc", "uidmap"]
+    if not any(TREE.glob("var/cache/apt/archives/crun_*")):  # the hosts reach no mirror
+        download = ["install", "--download-only", "--yes", "--no-install-recommends"]
         run("chroot", TREE, "apt-get", "update")
-        run("chroot", TREE, "apt-get", *download, timeout_s=1800)
+        run("chroot", TREE, "apt-get", *download, "podman", "crun", "runc", "uidmap", timeout_s=1800)
 
 
 def make_ssh_config(folder):
