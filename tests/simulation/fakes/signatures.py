@@ -16,7 +16,7 @@ from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.coordinator import enrolment
-from idunno.gateway.channels import inbound, outbound
+from idunno.gateway.channels import dial, inbound
 from idunno.node.admin import init_and_join
 from idunno.node.admin.init_and_join import Newcomer
 from idunno.node.members import cluster_keys
@@ -59,7 +59,7 @@ class Signatures:
             (init_and_join, "client_context", lambda *_: tls),
             (init_and_join, "_begun", self._begun),
             (inbound, "own_context", lambda: (tls, certificates.fingerprint(_own_certificate()))),
-            (outbound, "client_context", lambda *_: tls),
+            (dial, "client_context", lambda *_: tls),
         )
         self._world = world
         self._before: list[Any] = []
