@@ -5,7 +5,7 @@ import pytest
 from tests.machines import manual
 from tests.machines.guest import running
 
-NODE = "pgrep --uid user --full 'idunno.node --dir'"
+NODE = "pgrep --uid user --full '[i]dunno.node --dir'"  # the brackets keep it from finding its own shell
 
 
 @pytest.fixture(scope="module")
