@@ -7,7 +7,6 @@ import re
 from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.installing.python import extra_command
 
 _SCHEME: Final = re.compile(r"((?:jdbc:)?[A-Za-z][A-Za-z0-9+]*)://")  # as a path, JDBC's would show its password
 
@@ -27,6 +26,8 @@ class Connector(NamedTuple):
 
     @property
     def install_command(self) -> str:
+        from idunno.base.installing.python import extra_command  # every command imports this module
+
         return extra_command(self.name)
 
     def load(self) -> Any:

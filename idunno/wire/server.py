@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from ssl import SSLContext
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import (
     WHEN_NO_PORT,
@@ -49,10 +49,11 @@ from idunno.wire.calls import (
 from idunno.wire.codec import Greeting, encode
 from idunno.wire.connection import CLOSE_S, Link, Wire
 from idunno.wire.frames import Frame, FrameDecoder, Kind
-from idunno.wire.listening.shared_port import SharedPort
-from idunno.wire.listening.sockets import serve_tcp
 from idunno.wire.local_user import local_actor
 from idunno.wire.server_session import Dispatch, Serving
+
+if TYPE_CHECKING:
+    from idunno.wire.listening.shared_port import SharedPort
 
 log = logging.getLogger("idunno.wire")
 
@@ -126,6 +127,10 @@ class Server:
         Without `ssl_context` every peer is anonymous. That is of use only for measurements, and
         inside a simulated network. `hand_over` gets the connections of gateways (shared_port.py).
         """
+        # Every command imports this module, and only a node listens.
+        from idunno.wire.listening.shared_port import SharedPort
+        from idunno.wire.listening.sockets import serve_tcp
+
         times: dict[str, Any] = {}
         if ssl_context is not None:
             times = {"ssl_handshake_timeout": self._limits.first_frame_s, "ssl_shutdown_timeout": CLOSE_S}
