@@ -92,6 +92,7 @@ class LeaveNode(msgspec.Struct, frozen=True):
 
     node: str
     request: str
+    volumes: tuple[str, ...] = ()  # those that it held at first; set by the node that forwards this
 
 
 class RemoveDead(msgspec.Struct, frozen=True):

@@ -63,17 +63,20 @@ class Departures:
 
     async def _leave(self, call: Call[LeaveNode]) -> GoneNode:
         node = await self._resolve(call, call.request.node)
+        # Listed before the first attempt: a leader that leaves moves its volumes and then steps
+        # down, so the leader that responds no longer finds them there.
+        volumes = call.request.volumes or self._volumes_of(node)
         # The id, because another node's state machine may not know the name any more.
-        request = LeaveNode(node, call.request.request)
-        here = partial(self._take_out, node, request.request, call.actor, leave=True)
+        request = LeaveNode(node, call.request.request, volumes)
+        here = partial(self._take_out, node, request.request, call.actor, leave=True, volumes=volumes)
         forwarded = self._coordinator.respond_at_leader(NODE_LEAVE, call, here, request)
-        return await (forwarded if node != self._coordinator.me else self._response_or_left(forwarded))
+        return await (forwarded if node != self._coordinator.me else self._response_or_left(forwarded, volumes))
 
     def has_left(self) -> None:
         """The leader's last message (LEFT) to this node has come."""
         self._left.set()
 
-    async def _response_or_left(self, forwarded: Coroutine[Any, Any, GoneNode]) -> GoneNode:
+    async def _response_or_left(self, forwarded: Coroutine[Any, Any, GoneNode], volumes: tuple[str, ...]) -> GoneNode:
         """The response when this node itself leaves. The last step cuts its connections, so the
         leader's response gets lost. The leader's last message (LEFT) stands in for it."""
         me = self._coordinator.me
@@ -82,7 +85,8 @@ class Departures:
         try:
             await asyncio.wait({response, left}, return_when=asyncio.FIRST_COMPLETED)
             if left.done():
-                return GoneNode(me, name, "its copies are on other nodes; it is safe to switch it off")
+                safe = "its copies are on other nodes; it is safe to switch it off"
+                return GoneNode(me, name, _summary(safe, _about_volumes(volumes, leave=True)))
             return await response
         finally:
             await abandon(response, left)
@@ -102,16 +106,24 @@ class Departures:
         machine = await self._coordinator.read(left_s(call))
         return machine.roster.resolve(name).node
 
-    async def _take_out(self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool) -> GoneNode:
+    def _volumes_of(self, node: NodeId) -> tuple[str, ...]:
+        """The deployments whose volumes are on the node, even if it has been removed."""
+        return tuple(volume.model for volume in self._coordinator.machine.volumes.held_by(node) if volume.is_open)
+
+    async def _take_out(
+        self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool, volumes: tuple[str, ...] = ()
+    ) -> GoneNode:
         machine = await self._coordinator.read(timeout_s)
+        held = self._volumes_of(node)
         record = machine.roster.find(node)
         if record is None:
-            return GoneNode(node, node, "it is out of the cluster")
+            # Volumes that a removed node still holds are lost, also if `remove` overtook a `leave`.
+            about_volumes = _about_volumes(held, leave=False) or _about_volumes(volumes, leave=True)
+            return GoneNode(node, node, _summary("it is out of the cluster", about_volumes))
         self._check_removable(record, leave=leave)
         # End before the caller's own timeout, so that the caller learns what the node still waits
         # for.
         end_s = asyncio.get_running_loop().time() + max(timeout_s - RESPONSE_S, timeout_s / 2)
-        held = [volume.model for volume in machine.volumes.held_by(node) if volume.is_open]
         moved = await self._drain(node, end_s) if leave else ""
         self._elector.begin_leaving(node)
         try:
@@ -126,7 +138,7 @@ class Departures:
         finally:
             self._elector.end_leaving(node)
         safe = "it is safe to switch it off" if leave else "its certificate no longer works"
-        return GoneNode(node, record.name, "; ".join(filter(None, [moved, safe, _about_volumes(held, leave=leave)])))
+        return GoneNode(node, record.name, _summary(moved, safe, _about_volumes(volumes or held, leave=leave)))
 
     async def _remove_from_roster(
         self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool
@@ -181,7 +193,11 @@ class Departures:
             log.info("node was not told that it has left", extra={"node_id": node, "problem": str(error)})
 
 
-def _about_volumes(models: list[str], *, leave: bool) -> str:
+def _summary(*parts: str) -> str:
+    return "; ".join(filter(None, parts))
+
+
+def _about_volumes(models: tuple[str, ...], *, leave: bool) -> str:
     if not models:
         return ""
     if leave:

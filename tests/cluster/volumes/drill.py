@@ -139,7 +139,8 @@ class Drill:
     def leave(self) -> None:
         holder = self.holder()
         with self.writing(without=holder) as failures:
-            assert "has moved" in self.cluster.command("leave", holder, where=self.beside(holder), timeout_s=180)
+            output = self.cluster.command("leave", holder, where=self.beside(holder), timeout_s=180)
+        assert "has moved" in output, output
         assert not failures, failures
         self.retire(holder)
 

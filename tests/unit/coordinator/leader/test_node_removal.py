@@ -6,13 +6,14 @@ from typing import Any, cast
 
 import pytest
 
-from idunno.base.errors import Conflict, DeadlineExceeded, NotFound
+from idunno.base.errors import Conflict, DeadlineExceeded, NotFound, NotLeader
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import NODE_LEAVE, NODE_REMOVE, LeaveNode, RemoveDead
 from idunno.coordinator.leader.node_removal import Departures, Drained
 from idunno.coordinator.messages import LEFT
 from idunno.coordinator.service import CoordinatorService
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.volumes import VolumeRecord
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.certificates import make_ca
 from tests.support.state_machine import ADMIN, N1, N2, N3, SYSTEM, node
@@ -39,7 +40,7 @@ class Elector:
     def end_leaving(self, node: NodeId) -> None: ...
 
 
-def cluster(told: list[str] | None = None, drained: Drained | None = None) -> FakeCluster:
+def cluster(told: list[str] | None = None, drained: Drained | None = None, move_volumes=no_volumes) -> FakeCluster:
     """`told` hears what the elector does; `drained` moves copies."""
     made = FakeCluster()
     made.begin([N1, N2, N3])
@@ -51,11 +52,55 @@ def cluster(told: list[str] | None = None, drained: Drained | None = None) -> Fa
             elector,
             made.peers(name),
             there,
-            move_volumes=no_volumes,
+            move_volumes=move_volumes,
             drained=drained or nothing_to_move,
         )
     made.lead(N1)
     return made
+
+
+def place_volume(world, holder):
+    for there in world.nodes.values():
+        there.driver.machine.volumes.put(VolumeRecord("notes", 1, holder=holder, is_open=True))
+
+
+async def add_holder(world):
+    holder = node(4)
+    await world.nodes[N1].coordinator.propose(c.AddNode(holder, "t-node"), actor=SYSTEM, timeout_s=5)
+    world.down.add(holder.node)
+    place_volume(world, holder.node)
+    return holder.node
+
+
+@pytest.mark.parametrize("asked", [N1, N2, N3])
+async def test_leave_names_a_volume_that_the_previous_leader_moved(asked):
+    async def move_and_step_down(node, timeout_s):
+        place_volume(world, N3)
+        world.lead(N2)
+        raise NotLeader("the leader changed")
+
+    world = cluster(move_volumes=move_and_step_down)
+    gone = await world.nodes[asked].ask(NODE_LEAVE, LeaveNode(await add_holder(world), "r1"), ADMIN)
+    assert gone.text.count("notes") == 1
+
+
+async def test_leave_names_the_volume_if_the_previous_release_forwarded_it():
+    async def move(node, timeout_s):
+        place_volume(world, N3)
+
+    world = cluster(move_volumes=move)
+    forwarder = Peer(Actor(N3, Role.NODE), node=N3)
+    gone = await world.nodes[N1].ask(NODE_LEAVE, LeaveNode(await add_holder(world), "r1"), ADMIN, forwarder)
+    assert gone.text.count("notes") == 1
+
+
+async def test_requests_that_are_repeated_after_a_remove_still_warn_of_the_lost_volume():
+    world = cluster()
+    holder, forwarder = await add_holder(world), Peer(Actor(N3, Role.NODE), node=N3)
+    remove, leave = (NODE_REMOVE, RemoveDead(holder, "r1")), (NODE_LEAVE, LeaveNode(holder, "r2", ("notes",)))
+    for method, request in (remove, remove, leave):
+        gone = await world.nodes[N1].ask(method, request, ADMIN, forwarder)
+        assert "idunno volume restore notes" in gone.text
 
 
 async def test_a_node_that_is_behind_does_not_say_that_a_newcomer_does_not_exist() -> None:
@@ -166,6 +211,7 @@ async def test_a_node_that_is_told_that_it_has_left_answers_whoever_asked_it_to(
         move_volumes=no_volumes,
         drained=nothing_to_move,
     )
+    place_volume(world, N3)
     asked = asyncio.Event()
 
     async def never(call: object) -> None:  # the leader's answer does not come
@@ -175,5 +221,8 @@ async def test_a_node_that_is_told_that_it_has_left_answers_whoever_asked_it_to(
     world.nodes[N1].handlers[NODE_LEAVE.name] = never
     asking = asyncio.ensure_future(world.nodes[N3].ask(NODE_LEAVE, LeaveNode(N3, "r1"), ADMIN))
     await asked.wait()
+    place_volume(world, N2)
     departures.has_left()
-    assert (await asking).text.endswith("it is safe to switch it off")
+    gone = await asking
+    assert "it is safe to switch it off" in gone.text
+    assert "notes" in gone.text
