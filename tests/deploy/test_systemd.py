@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import signal
 import subprocess
 import urllib.request
@@ -76,3 +78,8 @@ def test_systemd_restarts_a_node_after_a_kill_and_after_boats_exit_but_not_after
     wait_for_ready(restarts=2)
     systemctl("stop", unit)
     assert [show(name) for name in ("ActiveState", "Result", "ExecMainStatus")] == ["inactive", "success", "0"]
+
+    status = ["idunno", "status", "--cluster", node]
+    refusal = subprocess.run(status, env=environment(tmp_path), capture_output=True, text=True, timeout=60, check=False)
+    systemctl(*shlex.split(re.search("`systemctl --user (.+?)`", refusal.stderr)[1]))
+    until(lambda: ask(port + 1, "/readyz") == 200, "the node that the advice starts", timeout_s=60)

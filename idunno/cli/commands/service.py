@@ -26,7 +26,7 @@ _options = together(
 
 def _place(system: bool | None, units: str | None) -> tuple[bool, Path, str]:
     """Whether the units are the system's, their folder, and the command that manages them."""
-    from idunno.node.directory.units import usual_folder
+    from idunno.base.installing.units import usual_folder
 
     system = os.geteuid() == 0 if system is None else system
     folder = usual_folder(system=system) if units is None else full_path(units)
@@ -51,7 +51,7 @@ def _check_selinux(python: Path) -> None:
 
 def _keep_after_logout(*, may_enable: bool) -> None:
     """Enable lingering, or say how. This is also said with --json, since the node would stop."""
-    from idunno.node.directory.units import user_name
+    from idunno.base.installing.units import user_name
     from idunno.node.system.lingering import enable_lingering, lingering_command
 
     user = user_name(os.geteuid())
@@ -92,8 +92,8 @@ def install(
 
     For a user unit, this enables lingering, so that the node keeps running after you log out.
     """
+    from idunno.base.installing.units import sudo_prefix, usual_folder
     from idunno.node.admin import systemd_units
-    from idunno.node.directory.units import usual_folder
 
     system, folder, systemctl = _place(system, units)
     nodes, usual = local_directory(directory), usual_folder(system=system)
@@ -112,7 +112,7 @@ def install(
             note(f"running now: {', '.join(running)}; first stop what was started by hand or by `idunno up`")
         if not is_in_effect:
             note(f"systemd looks for units in {usual}: copy the contents of {folder} there")
-        note(f"to start now: `{_start_command(systemd_units.sudo_prefix(system=system) + systemctl, names)}`")
+        note(f"to start now: `{_start_command(sudo_prefix(system=system) + systemctl, names)}`")
 
     result({"units": written, "system": system, "start": _start_command(systemctl, names)}, show)
 
@@ -121,6 +121,7 @@ def install(
 @_options
 def uninstall(directory: str | None, system: bool | None, units: str | None) -> None:
     """Remove the unit of the node of DIR. The node and its data stay."""
+    from idunno.base.installing.units import sudo_prefix
     from idunno.node.admin import systemd_units
 
     system, folder, systemctl = _place(system, units)
@@ -130,7 +131,7 @@ def uninstall(directory: str | None, system: bool | None, units: str | None) -> 
         for unit in removed:
             click.echo(unit.file)
         names = " ".join(unit.unit for unit in removed)
-        stop = f"{systemd_units.sudo_prefix(system=system)}{systemctl} stop {names}"
+        stop = f"{sudo_prefix(system=system)}{systemctl} stop {names}"
         note(f"to stop now: `{stop}`" if removed else f"there is no such unit in {folder}")
 
     result({"units": removed, "system": system}, show)

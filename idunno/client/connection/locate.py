@@ -257,10 +257,12 @@ def _nodes_in(path: Path) -> list[Path]:
 
 def _directory(path: Path) -> Place:
     if (path / "node.toml").exists() or (path / "node.sock").exists():
-        step = f"start it with `idunno node run --dir {path}`"
+        by_hand = f"idunno node run --dir {shlex.quote(str(path))}"
         if not (path / "node.sock").exists():
-            raise Unavailable(f"the node of {path} is not running: {step}")
-        step = f"if it hangs, end the process in {path / 'node.pid'}; {step}"
+            from idunno.base.installing.units import start_command
+
+            raise Unavailable(f"the node of {path} is not running: start it with `{start_command(path) or by_hand}`")
+        step = f"if it hangs, end the process in {path / 'node.pid'}; unless it is a service, start it with `{by_hand}`"
         return Place(str(path), (SocketEndpoint(path / "node.sock", path.name),), step)
     nodes = _nodes_in(path)
     if not nodes:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from idunno.base.errors import WHEN_MOVED, IdunnoError
+from idunno.base.installing.units import start_command
 from idunno.coordinator.api import MemberAddress
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.findings import Facts, of_machines
@@ -62,7 +63,7 @@ def _process(node: Path, config: NodeConfig, *, runs: bool) -> Iterator[Finding]
     is_local = (node.parent / UP_FILE).exists()
     start = f"idunno {'up' if is_local else 'node run'} --dir {shlex.quote(str(node.parent if is_local else node))}"
     text = f"it has died: {last_output(node)}" if has_died(node) else "it is not running"
-    yield Finding("nodes", "problem", text, f"run `{start}`", config.name)
+    yield Finding("nodes", "problem", text, f"run `{start_command(node) or start}`", config.name)
     if problem := port_problem(config):
         step = "stop the program that uses it (`ss -tulpn` names it), or change the address in node.toml"
         yield Finding("ports", "problem", problem[0], step, config.name)

@@ -17,11 +17,11 @@ import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.base.ids import check_label
+from idunno.base.installing.units import head, is_for, sudo_prefix, units_of, user_name, usual_folder
 from idunno.node.admin.up_directory import existing_nodes
 from idunno.node.directory.config import load_config
 from idunno.node.directory.holder import EXIT_AS_CLONE, find_holder
 from idunno.node.directory.identity import load_identity
-from idunno.node.directory.units import head, is_for, units_of, user_name, usual_folder
 from idunno.node.members.self_fencing import LEFT_PATH
 from idunno.node.system.disk import replace_file
 
@@ -73,11 +73,6 @@ def find_python(python: str | None) -> Path:
     if program is None:
         raise InvalidArgument(f"{python} is not a program: give bin/python of an environment that has idunno")
     return Path(os.path.abspath(program))
-
-
-def sudo_prefix(*, system: bool) -> str:
-    """The start of a printed command. After `sudo idunno`, the user's shell is not root's."""
-    return "sudo " if system and (os.geteuid() != 0 or "SUDO_USER" in os.environ) else ""
 
 
 def install(

@@ -6,9 +6,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from idunno.base.installing.units import python_of, units_of, user_name, usual_folder
 from idunno.base.os_errors import reason
 from idunno.features.doctor.api import Finding
-from idunno.node.directory.units import python_of, units_of, user_name, usual_folder
 from idunno.node.system.lingering import lingering_command, lingers
 from idunno.node.system.selinux import denied_to_systemd, relabel_command
 

@@ -8,8 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from idunno.base.errors import Unavailable
+from idunno.base.installing import units
+from idunno.client.connection.locate import locate
 from idunno.node.admin.init_and_join import init
-from idunno.node.directory import units
+from idunno.node.admin.stopped_nodes import check_directory
 from idunno.node.directory.unit_findings import unit_findings
 from idunno.node.system import lingering, selinux
 
@@ -71,6 +74,23 @@ def test_a_user_who_cannot_enable_lingering_gets_the_command(install, node, tmp_
     assert commands_in(installed.err) == commands_in(finding.next) == [["sudo", "loginctl", "enable-linger", USER]]
     (tmp_path / USER).touch()
     assert commands_in(install("--user", "--json").err) == unit_findings(node, "one") == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "systemctl"), [("--system", ["sudo", "systemctl"]), ("--user", ["systemctl", "--user"])]
+)
+def test_a_stopped_node_is_started_by_its_unit_once_it_has_one(install, node, monkeypatch, kind, systemctl):
+    def advised():
+        with pytest.raises(Unavailable) as refusal:
+            locate(str(node), os.environ)
+        (finding,) = (one for one in check_directory(node, cluster_answers=True) if one.check == "nodes")
+        return commands_in(str(refusal.value)) + commands_in(finding.next)
+
+    monkeypatch.setenv("SUDO_USER", USER)
+    assert advised() == [["idunno", "node", "run", "--dir", str(node)]] * 2
+    install(kind, "--name", "one")
+    assert advised() == [[*systemctl, "start", "one.service"]] * 2
 
 
 class Policy:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import re
+import shlex
 from pathlib import Path
 from typing import Final
 
@@ -36,6 +37,21 @@ def python_of(unit: Path) -> Path | None:
     """The program that a unit starts. None if its line was edited into another form."""
     found = re.search(r'^ExecStart=:?"([^"]+)"', _text(unit), re.MULTILINE)
     return Path(found[1].replace("%%", "%")) if found else None
+
+
+def start_command(node: Path) -> str | None:
+    """The command that starts a node's unit, if it has one. A node that is started by hand instead
+    ends with its terminal."""
+    for system, systemctl in ((True, "systemctl"), (False, "systemctl --user")):
+        folder = usual_folder(system=system)
+        if os.access(folder, os.R_OK | os.X_OK) and (found := units_of(node.absolute(), folder)):
+            return f"{sudo_prefix(system=system)}{systemctl} start {shlex.quote(found[0].name)}"
+    return None
+
+
+def sudo_prefix(*, system: bool) -> str:
+    """The start of a printed command. After `sudo idunno`, the user's shell is not root's."""
+    return "sudo " if system and (os.geteuid() != 0 or "SUDO_USER" in os.environ) else ""
 
 
 def user_name(uid: int) -> str:
