@@ -239,7 +239,7 @@ class Parts:
             self.peers,
             self.server,
             drained=self.files.leading.drain,
-            move_volumes=lambda node, timeout_s: self.volume_moves.move_all_from(node, timeout_s),
+            move_volumes=lambda node, models, timeout_s: self.volume_moves.move_all_from(node, models, timeout_s),
         )
         NodePauses(self.coordinator, self.server)
         self.early_failures = EarlyFailureDetector(

@@ -4,12 +4,12 @@
 #         voting, then it leaves the roster: its certificate is void and its connections are cut.
 #         Last, the cluster's key is renewed (voter_changes.py).
 # Rule 2: A repeated request goes on where the first one stopped, because each step finds what is
-#         done already. A completed removal is found by the request's id.
+#         done already. Only a client that asks again after the removal gets NotFound.
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -35,8 +35,9 @@ NOTIFY_S: Final = 2.0
 
 Drained = Callable[[NodeId], Awaitable[str]]
 """Moves the blocks that only that node has, and returns a short summary. Raises IdunnoError."""
-MoveVolumes = Callable[[NodeId, float], Awaitable[None]]
-"""Moves the volumes that the node holds, within a timeout. Raises IdunnoError."""
+MoveVolumes = Callable[[NodeId, tuple[str, ...], float], Awaitable[None]]
+"""Moves the volumes that the node holds, and waits for those of the given deployments, within a
+timeout. Raises IdunnoError."""
 
 
 class Departures:
@@ -86,7 +87,7 @@ class Departures:
             await asyncio.wait({response, left}, return_when=asyncio.FIRST_COMPLETED)
             if left.done():
                 safe = "its copies are on other nodes; it is safe to switch it off"
-                return GoneNode(me, name, _summary(safe, _about_volumes(volumes, leave=True)))
+                return GoneNode(me, name, _summary(safe, _about_moved(volumes)))
             return await response
         finally:
             await abandon(response, left)
@@ -114,22 +115,22 @@ class Departures:
         self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool, volumes: tuple[str, ...] = ()
     ) -> GoneNode:
         machine = await self._coordinator.read(timeout_s)
-        held = self._volumes_of(node)
+        held_now = self._volumes_of(node)
         record = machine.roster.find(node)
         if record is None:
             # Volumes that a removed node still holds are lost, also if `remove` overtook a `leave`.
-            about_volumes = _about_volumes(held, leave=False) or _about_volumes(volumes, leave=True)
+            about_volumes = _about_lost(held_now) or _about_moved(volumes)
             return GoneNode(node, node, _summary("it is out of the cluster", about_volumes))
         self._check_removable(record, leave=leave)
         # End before the caller's own timeout, so that the caller learns what the node still waits
         # for.
         end_s = asyncio.get_running_loop().time() + max(timeout_s - RESPONSE_S, timeout_s / 2)
-        moved = await self._drain(node, end_s) if leave else ""
+        moved = await self._drain(node, volumes, end_s) if leave else ""
         self._elector.begin_leaving(node)
         try:
             await self._wait_until_learner(record, end_s)
             if leave:  # A put that was open may have brought the node new blocks meanwhile.
-                moved = await self._drain(node, end_s)
+                moved = await self._drain(node, volumes, end_s)
             left_s = max(0.1, end_s - asyncio.get_running_loop().time())
             # Finish this step even if the call is cut off: the leaving node itself may be the
             # caller, and the step cuts its connections.
@@ -137,8 +138,10 @@ class Departures:
             await asyncio.shield(self._last_steps.begin(last, f"{node} goes"))
         finally:
             self._elector.end_leaving(node)
-        safe = "it is safe to switch it off" if leave else "its certificate no longer works"
-        return GoneNode(node, record.name, _summary(moved, safe, _about_volumes(volumes or held, leave=leave)))
+        if not leave:
+            return GoneNode(node, record.name, _summary("its certificate no longer works", _about_lost(held_now)))
+        about_volumes = _about_moved(sorted({*volumes, *held_now}))
+        return GoneNode(node, record.name, _summary(moved, "it is safe to switch it off", about_volumes))
 
     async def _remove_from_roster(
         self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool
@@ -159,9 +162,9 @@ class Departures:
                 "remove it as it is, stop it"
             )
 
-    async def _drain(self, node: NodeId, end_s: float) -> str:
-        if self._coordinator.machine.volumes.held_by(node):  # first, since their last copies add blocks
-            await self._move_volumes(node, end_s - asyncio.get_running_loop().time())
+    async def _drain(self, node: NodeId, volumes: tuple[str, ...], end_s: float) -> str:
+        if volumes or self._coordinator.machine.volumes.held_by(node):  # first, since their last copies add blocks
+            await self._move_volumes(node, volumes, end_s - asyncio.get_running_loop().time())
         try:
             async with asyncio.timeout_at(end_s):
                 return await self.drained(node)
@@ -197,11 +200,13 @@ def _summary(*parts: str) -> str:
     return "; ".join(filter(None, parts))
 
 
-def _about_volumes(models: tuple[str, ...], *, leave: bool) -> str:
+def _about_moved(models: Sequence[str]) -> str:
+    return f"the volume of {some_of(models)} has moved" if models else ""
+
+
+def _about_lost(models: Sequence[str]) -> str:
     if not models:
         return ""
-    if leave:
-        return f"the volume of {some_of(models)} has moved"
     return (
         f"warning: it held the volume of {some_of(models)}, which stays down until "
         f"`idunno volume restore {models[0]}` starts it from a copy, without the later writes"

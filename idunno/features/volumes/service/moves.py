@@ -68,12 +68,16 @@ class VolumeMoves:
         command = MoveVolume(volume.model, volume.id, volume.epoch, node or targets[0], reason)
         await self._node.cluster.propose(command, actor=actor, timeout_s=PROPOSE_S)
 
-    async def move_all_from(self, node: NodeId, timeout_s: float) -> None:
-        """For a node that leaves. Raises as `begin` and `wait_until_open` do."""
+    async def move_all_from(self, node: NodeId, models: tuple[str, ...], timeout_s: float) -> None:
+        """For a node that leaves. An earlier leader may have begun to move the volumes of `models`,
+        so this waits for them too. Raises as `begin` and `wait_until_open` do."""
         end_s = _now_s() + timeout_s
         while held := self._machine.volumes.held_by(node):
             await self.begin(held[0], None, self._system, f"{held[0].holder_name} leaves")
             await self.wait_until_open(held[0].model, held[0].epoch + 1, end_s)
+        for model in models:
+            if volume := self._machine.volumes.find(model):
+                await self.wait_until_open(model, volume.epoch, end_s)
 
     async def wait_until_open(self, model: str, epoch: int, end_s: float) -> None:
         """Until this epoch is open. Raises Conflict, NotFound, DeadlineExceeded."""

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from idunno.coordinator.messages import LEFT
 from idunno.coordinator.service import CoordinatorService
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.volumes import VolumeRecord
+from idunno.features.volumes.service.moves import VolumeMoves
 from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.certificates import make_ca
 from tests.support.state_machine import ADMIN, N1, N2, N3, SYSTEM, node
@@ -22,7 +24,7 @@ from tests.unit.coordinator.fakes import FakeCall, FakeCluster, FakeNode
 CA_PEM, CA_KEY_PEM = make_ca()
 
 
-async def no_volumes(node: NodeId, timeout_s: float) -> None:
+async def no_volumes(node: NodeId, models: tuple[str, ...], timeout_s: float) -> None:
     raise AssertionError("no node holds a volume")
 
 
@@ -74,18 +76,29 @@ async def add_holder(world):
 
 @pytest.mark.parametrize("asked", [N1, N2, N3])
 async def test_leave_names_a_volume_that_the_previous_leader_moved(asked):
-    async def move_and_step_down(node, timeout_s):
-        place_volume(world, N3)
-        world.lead(N2)
-        raise NotLeader("the leader changed")
+    async def move_and_step_down(node, models, timeout_s):
+        if world.nodes[N1].driver.is_leader:
+            place_volume(world, N3)
+            world.lead(N2)
+            raise NotLeader("the leader changed")
 
     world = cluster(move_volumes=move_and_step_down)
     gone = await world.nodes[asked].ask(NODE_LEAVE, LeaveNode(await add_holder(world), "r1"), ADMIN)
     assert gone.text.count("notes") == 1
 
 
+async def test_a_node_stays_if_the_move_that_the_previous_leader_began_fails():
+    world = cluster(move_volumes=lambda *arguments: moves.move_all_from(*arguments))
+    holder, machine = await add_holder(world), world.nodes[N1].driver.machine
+    moves = VolumeMoves(Mock(machine=machine), Mock(), Mock())
+    machine.volumes.put(VolumeRecord("notes", 1, epoch=1, holder=N3, error="the disk is full"))
+    with pytest.raises(Conflict, match="notes"):
+        await world.nodes[N1].ask(NODE_LEAVE, LeaveNode(holder, "r1", ("notes",)), ADMIN)
+    assert machine.roster.find(holder)
+
+
 async def test_leave_names_the_volume_if_the_previous_release_forwarded_it():
-    async def move(node, timeout_s):
+    async def move(node, models, timeout_s):
         place_volume(world, N3)
 
     world = cluster(move_volumes=move)
