@@ -75,8 +75,8 @@ class Process:
             self._wait_until_blocked()
         os.write(self._master, keys.encode())
 
-    def expect(self, pattern: str) -> None:
-        end_s = time.monotonic() + TIMEOUT_S
+    def expect(self, pattern: str, timeout_s: float = TIMEOUT_S) -> None:
+        end_s = time.monotonic() + timeout_s
         while not re.search(pattern, self.screen):
             assert self._read(end_s), f"it ended without showing {pattern!r}:\n{self.screen}"
 
@@ -99,7 +99,7 @@ class Process:
         """False when no process has the terminal open any more."""
         left_s = end_s - time.monotonic()
         is_ready = left_s > 0 and select.select([self._master], [], [], left_s)[0]
-        assert is_ready, f"timeout after {TIMEOUT_S} s:\n{self.screen}"
+        assert is_ready, f"timeout:\n{self.screen}"
         try:
             self._output += (piece := os.read(self._master, 65536))
         except OSError as error:

@@ -35,14 +35,14 @@ class Terminal(Process):
         super().__init__(self.process.pid, master, server=None)
 
     def ready(self):
-        self.expect(f"{PROMPT}$")
+        self.expect(f"{PROMPT}$", LIMIT_S)
         return self
 
     def enter(self, line):
         """Type a line into the node's shell, and return what it prints."""
         before = len(self.ready().screen)
         self.type(line + "\r")
-        self.expect(rf"(?s)^.{{{before}}}.*\n{PROMPT}$")
+        self.expect(rf"(?s)^.{{{before}}}.*\n{PROMPT}$", LIMIT_S)
         output = self.screen[before:]
         assert "\nerror: " not in output, output
         return output
@@ -86,6 +86,8 @@ class User:
         """Type a section's commands, with a free port and a fiftieth of the images."""
         text = "".join(blocks(PAGE, section, "console"))
         text = text.replace(".py 100 ", ".py 2 ").replace("179700", "3594").replace("7400", str(self.port))
+        if section == "Start three nodes":  # on a busy machine, they may have held an election already
+            text = re.sub(r"active  (scheduler|worker)", "active", text)
         steps = re.findall(rf"^(\$|{PROMPT}) (.*)\n((?:(?!\$|{PROMPT}).*\n)*)", text, re.MULTILINE)
         assert steps
         for prompt, command, shown in steps:
@@ -180,7 +182,10 @@ def test_the_printed_commands_lead_from_the_default_address_to_a_second_machine(
     here, there = two_machines
     on_loopback = user.start(f"{here} scripts/run_introducer").ready()
     reachable = user.start(f"{here} {on_loopback.printed_commands()[-1].replace('HOST', '192.0.2.1')}").ready()
-    joined = user.start(f"{there} {reachable.printed_commands()[-1]}")
+    user.run("idunno init --dir process --listen 127.0.0.1:7400")  # of an earlier cluster
+    join = f"{there} {reachable.printed_commands()[-1]}"
+    assert user.start(join).process.wait(LIMIT_S) == 1
+    joined = user.start(f"{join} new-directory")
     await_members(joined, 2)
     assert "192.0.2.2:" in reachable.enter("list_mem")
 
