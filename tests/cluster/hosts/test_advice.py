@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from idunno.sandbox.child.confine import why_any_port
 from tests.cluster.harness import TOP, until
 from tests.cluster.hosts.site import advice, documented_port, form_cluster, machines
 
@@ -22,6 +23,11 @@ def faults(machine, *checks):
     findings = until(complete_findings, "a check of all nodes and gateways", timeout_s=120)
     assert set(checks) <= {one["check"] for one in findings}, findings
     return [one for one in findings if one["check"] in checks and one["level"] != "ok"]
+
+
+def await_no_faults(machine, *checks):
+    """A gateway that has just started may miss doctor's deadline."""
+    until(lambda: not faults(machine, *checks), f"no faults of {checks}", timeout_s=120)
 
 
 def test_the_messages_lead_to_a_cluster_behind_firewalls():
@@ -53,7 +59,7 @@ def test_the_messages_lead_to_a_cluster_behind_firewalls():
             return [one["state"] for one in json.loads(b.run("idunno members --json"))]
 
         until(lambda: states() == ["active"] * 3, "three members")
-        assert faults(b, "nodes", "links", "gateway links") == []
+        await_no_faults(b, "nodes", "links", "gateway links")
 
 
 def test_doctor_leads_from_a_blocked_gateway_port_to_working_links():
@@ -63,11 +69,11 @@ def test_doctor_leads_from_a_blocked_gateway_port_to_working_links():
         (blocked,) = faults(a, "links", "gateway links")
         assert (blocked["level"], blocked["node"]) == ("problem", "ml-b")
         b.restart_with(advice(blocked["next"], "gateway_port"))
-        assert faults(a, "links", "gateway links") == []
+        await_no_faults(a, "links", "gateway links")
 
         b.open_port(7500, ["tcp"])
         b.restart_with("gateway_port = 7500")
-        assert faults(a, "links", "gateway links") == []
+        await_no_faults(a, "links", "gateway links")
 
 
 def test_the_messages_lead_a_laptop_to_its_first_requests():
@@ -82,10 +88,11 @@ def test_the_messages_lead_a_laptop_to_its_first_requests():
         laptop.run("idunno deploy iris example:iris")
         expected = json.loads(laptop.run(f"idunno predict iris {ROW} --json"))["outputs"]
 
-        (laptop.home / "model.py").write_text("def predict(batch: list):\n    return batch\n")
-        deploy = "idunno deploy echo model.py --network 5432"
-        a.run(advice(laptop.refusal(deploy), "idunno network grant"))
-        laptop.run(deploy)
+        if not why_any_port():  # an older kernel cannot give a sandbox its ports
+            (laptop.home / "model.py").write_text("def predict(batch: list):\n    return batch\n")
+            deploy = "idunno deploy echo model.py --network 5432"
+            a.run(advice(laptop.refusal(deploy), "idunno network grant"))
+            laptop.run(deploy)
 
         a.open_port(8443, ["tcp"])
         of_guide = re.search(r"(?m)^http = .*", (TOP / "docs/guides/access.md").read_text())[0]
@@ -118,7 +125,7 @@ def test_host_names_make_a_cluster_that_stores_files(has_ipv6):
         b.run("idunno put data data")
         a.run("idunno get data data")
         assert (a.home / "data").read_bytes() == content
-        assert faults(a, "nodes", "links", "gateway links") == []
+        await_no_faults(a, "nodes", "links", "gateway links")
         assert json.loads(a.run("idunno join --dir second --json"))["address"].startswith("ml-a:")
 
 
