@@ -11,13 +11,13 @@ from importlib.util import find_spec
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
-from idunno.base.installing.python import extra_command
+from idunno.base.installing.python import extra_command, python_command
 from idunno.models.hosted.devices import CUDA, Device, Gpu
 
 PROVIDER: Final = "CUDAExecutionProvider"
 FALLBACK_ADVICE: Final = (
-    'run `pip install --target DIR "onnxruntime-gpu[cuda,cudnn]"` in a version that the driver supports, and set '
-    'cuda_packages = "DIR" in node.toml'
+    f"run `{python_command('-m', 'pip', 'install', '--target', 'DIR', 'onnxruntime-gpu[cuda,cudnn]')}` "
+    'in a version that the driver supports, and set cuda_packages = "DIR" in node.toml'
 )
 DEVICE_PREFIX: Final = "/dev/nvidia"
 WSL_DEVICE: Final = "/dev/dxg"
