@@ -44,7 +44,9 @@ def start_command(node: Path) -> str | None:
     ends with its terminal."""
     for system, systemctl in ((True, "systemctl"), (False, "systemctl --user")):
         folder = usual_folder(system=system)
-        if os.access(folder, os.R_OK | os.X_OK) and (found := units_of(node.absolute(), folder)):
+        if not os.access(folder, os.R_OK | os.X_OK):
+            continue
+        if found := units_of(node.absolute(), folder) or units_of(node.resolve(), folder):
             return f"{sudo_prefix(system=system)}{systemctl} start {shlex.quote(found[0].name)}"
     return None
 

@@ -93,6 +93,15 @@ def test_a_stopped_node_is_started_by_its_unit_once_it_has_one(install, node, mo
     assert advised() == [[*systemctl, "start", "one.service"]] * 2
 
 
+def test_a_stopped_local_cluster_is_started_by_its_units_under_any_path(idunno, node, tmp_path):
+    (tmp_path / "local").mkdir()
+    (tmp_path / "link").symlink_to("local")
+    idunno("service", "install", "--user", "--name", "one", "--dir", str(node.rename(tmp_path / "local/n1")))
+    with pytest.raises(Unavailable) as refusal:
+        locate(tmp_path / "link", os.environ)
+    assert commands_in(str(refusal.value)) == [["systemctl", "--user", "start", "one.service"]]
+
+
 class Policy:
     """A policy that lets systemd use only files of the type bin_t."""
 
