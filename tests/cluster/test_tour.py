@@ -184,7 +184,9 @@ def test_the_printed_commands_lead_from_the_default_address_to_a_second_machine(
     reachable = user.start(f"{here} {on_loopback.printed_commands()[-1].replace('HOST', '192.0.2.1')}").ready()
     user.run("idunno init --dir process --listen 127.0.0.1:7400")  # of an earlier cluster
     join = f"{there} {reachable.printed_commands()[-1]}"
-    assert user.start(join).process.wait(LIMIT_S) == 1
+    refused = user.start(join)
+    refused.expect("another cluster")
+    assert refused.process.wait(LIMIT_S) == 1
     joined = user.start(f"{join} new-directory")
     await_members(joined, 2)
     assert "192.0.2.2:" in reachable.enter("list_mem")
