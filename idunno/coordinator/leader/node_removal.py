@@ -5,6 +5,7 @@
 #         Last, the cluster's key is renewed (voter_changes.py).
 # Rule 2: A repeated request goes on where the first one stopped, because each step finds what is
 #         done already. Only a client that asks again after the removal gets NotFound.
+#         A client's new request does not wait for a volume that already has its new holder.
 from __future__ import annotations
 
 import asyncio
@@ -108,7 +109,7 @@ class Departures:
         return machine.roster.resolve(name).node
 
     def _volumes_of(self, node: NodeId) -> tuple[str, ...]:
-        """The deployments whose volumes are on the node, even if it has been removed."""
+        """The deployments whose open volumes are on the node, even if it has been removed."""
         return tuple(volume.model for volume in self._coordinator.machine.volumes.held_by(node) if volume.is_open)
 
     async def _take_out(
