@@ -257,28 +257,29 @@ def _nodes_in(path: Path) -> list[Path]:
 
 def _directory(path: Path) -> Place:
     if (path / "node.toml").exists() or (path / "node.sock").exists():
-        by_hand = f"idunno node run --dir {shlex.quote(str(path))}"
+        by_hand = f"`idunno node run --dir {shlex.quote(str(path))}`"
         if not (path / "node.sock").exists():
-            raise Unavailable(f"the node of {path} is not running: start it with `{_start_units([path]) or by_hand}`")
-        step = f"if it hangs, end the process in {path / 'node.pid'}; unless it is a service, start it with `{by_hand}`"
+            raise Unavailable(f"the node of {path} is not running: start it with {_start_units([path]) or by_hand}")
+        step = f"if it hangs, end the process in {path / 'node.pid'}; unless it is a service, start it with {by_hand}"
         return Place(str(path), (SocketEndpoint(path / "node.sock", path.name),), step)
     nodes = _nodes_in(path)
     if not nodes:
         raise Unavailable(f"no cluster at {path}: run `idunno up`, or choose another cluster: DIRECTORY or HOST:PORT")
     nodes.sort(key=lambda node: int(node.name[1:]))
     endpoints = tuple(SocketEndpoint(node / "node.sock", node.name) for node in nodes if (node / "node.sock").exists())
-    by_hand = f"idunno up --dir {shlex.quote(str(path))}"
+    by_hand = f"`idunno up --dir {shlex.quote(str(path))}`"
     if not endpoints:
-        step = f"run `{_start_units(nodes) or by_hand}`"
+        step = f"run {_start_units(nodes) or by_hand}"
         raise Unavailable(f"the cluster at {path} is not running (0 of {len(nodes)} nodes): {step}")
-    return Place(str(path), endpoints, f"run `{by_hand}`")
+    return Place(str(path), endpoints, f"run {by_hand}")
 
 
 def _start_units(nodes: list[Path]) -> str:
-    """The command that starts the systemd units of these nodes; "" if they have none."""
+    """The command, in backticks, that starts the units of these nodes; "" if they have none."""
     from idunno.base.installing.units import start_command
 
-    return " && ".join(filter(None, map(start_command, nodes)))
+    command = " && ".join(filter(None, map(start_command, nodes)))
+    return f"`{command}`" if command else ""
 
 
 def _address(text: str, at_home: Path) -> Place:
