@@ -28,6 +28,20 @@ class _Waiting(NamedTuple):
     runner: asyncio.Task[Runner | None]  # None: it did not start
     is_taken: asyncio.Event
 
+    async def take(self) -> Runner | None:
+        self.is_taken.set()
+        try:
+            return await self.runner
+        except asyncio.CancelledError:  # the start was cancelled too, or finished just before
+            await _close_started(self.runner)
+            raise
+
+
+async def _close_started(start: asyncio.Task[Runner | None]) -> None:
+    """Close the process of a start that has ended, if it made one."""
+    if not start.cancelled() and (runner := start.result()) is not None:
+        await runner.close()
+
 
 class WarmRunners:
     """Starts processes for models. `is_on`: spares may wait with their runtimes imported."""
@@ -54,12 +68,11 @@ class WarmRunners:
                 return await self._spawn(spec)
             spare = PLAIN
         try:
-            if (waiting := self._waiting.pop(spare, None)) is not None:
-                waiting.is_taken.set()
-                if (runner := await waiting.runner) is not None:
-                    if runner.alive:
-                        return runner
-                    await runner.close()
+            waiting = self._waiting.pop(spare, None)
+            if waiting is not None and (runner := await waiting.take()) is not None:
+                if runner.alive:
+                    return runner
+                await runner.close()
             return await self._start(spare.environment)
         finally:
             if spare == PLAIN or spare in self._needed:
@@ -79,8 +92,7 @@ class WarmRunners:
         tasks = [self._waiting.pop(spare).runner for spare in sorted(spares)]
         await end(*tasks)
         for task in tasks:
-            if not task.cancelled() and (runner := task.result()) is not None:
-                await runner.close()
+            await _close_started(task)
 
     async def _start_soon(self, spare: Spare, is_taken: asyncio.Event, after_s: float) -> Runner | None:
         """Start a process when it is taken, or after `after_s`."""
