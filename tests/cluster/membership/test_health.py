@@ -7,6 +7,8 @@ from tests.cluster.membership import incidents
 
 pytestmark = pytest.mark.cluster
 ROW = b'[{"x": 271828}]'
+# Listed for ten minutes if the gateway's probes happen to cause a third crash on one node.
+OPTIONAL_KINDS = {"model-crashes"}
 
 
 def test_a_sound_node_passes_the_check_without_a_model():
@@ -25,7 +27,8 @@ def test_dead_models_and_an_expired_certificate_are_listed_everywhere_until_they
             return {incidents.fetch(addresses["n2"], f"/models/{name}", ROW)[0] for name in flags}
 
         def all_show(*kinds):
-            return all(shown == set(kinds) for shown in incidents.kinds_by_view(cluster, addresses).values())
+            views = incidents.kinds_by_view(cluster, addresses)
+            return all(shown - OPTIONAL_KINDS == set(kinds) for shown in views.values())
 
         assert statuses() == {200}
         cluster.look("status", "--wait", "60")
@@ -35,7 +38,7 @@ def test_dead_models_and_an_expired_certificate_are_listed_everywhere_until_they
         assert [statuses() for _ in range(3)] == [{422}] * 3
         until(lambda: all(cluster.json("explain", name)["attention"] for name in flags), "both models")
         until(lambda: all_show("model-failing", "certificate"), "all views")
-        assert incidents.kinds_in(cluster.json("doctor")) == {"model-failing", "certificate"}
+        assert incidents.kinds_in(cluster.json("doctor")) - OPTIONAL_KINDS == {"model-failing", "certificate"}
         assert "271828" not in cluster.look("status")
         assert not incidents.passes_check(cluster)
 
