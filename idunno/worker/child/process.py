@@ -16,8 +16,8 @@ import logging
 import math
 import os
 import signal
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
@@ -352,6 +352,14 @@ class ChildRunner:
             yield
         finally:
             self._excused_until_s = asyncio.get_running_loop().time()
+
+    @asynccontextmanager
+    async def between_requests(self) -> AsyncIterator[bool]:
+        yield self._state == "idle" and (self._channel is None or self._channel.activity.request_since() is None)
+
+    @property
+    def has_ended_cleanly(self) -> bool:
+        return self.returncode == 0
 
     async def close(self) -> None:
         if self._channel is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -167,6 +167,17 @@ class Runner(Protocol):
 
     def excused(self) -> AbstractContextManager[None]:
         """The context in which the node pauses the process. That does not count as a hang."""
+        ...
+
+    def between_requests(self) -> AbstractAsyncContextManager[bool]:
+        """The context in which new requests and tasks wait. It begins when the open ones have
+        finished, or after a few seconds, and yields whether they have."""
+        ...
+
+    @property
+    def has_ended_cleanly(self) -> bool:
+        """Whether it has finished its work and its shutdown, without a kill or a crash. This is
+        final as soon as it is not `alive`."""
         ...
 
     async def close(self) -> None:
