@@ -87,12 +87,18 @@ class Build:
             output = output.replace(secret, "***")
         return output
 
+    @property
+    def service(self) -> Recipe:
+        """What declares how its container runs; an empty one if nothing does."""
+        return self.written.serving.recipe if self.written else self.project.service or Recipe("", "service")
+
     def digest(self) -> str:
         """The same for the same sources, whatever their bases are now. Raises OSError."""
         service = self.project.service or Recipe("", "service")
         choices = service.build_target, service.build_arguments, service.entrypoint, service.command
         text = self.written.portable_text if self.written else self.text
-        return blake3(ascii((text, choices, self.context.digest())).encode()).hexdigest(16)
+        settings = self.service.run_settings.items()  # the context may lack their file
+        return blake3(ascii((text, choices, self.context.digest(), *settings)).encode()).hexdigest(16)
 
     def prepare(self, scratch: Path) -> list[str]:
         """Fill a private folder, and return the arguments of `build`. Raises OSError."""

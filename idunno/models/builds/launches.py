@@ -17,6 +17,7 @@ from idunno.models.projects.differences import DIFFERENCES_MAX
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts import servers
 from idunno.models.starts.recipes import Recipe
+from idunno.models.starts.run_settings import RunSettings
 from idunno.models.starts.shell import Words, assignments, expanded, lines_of
 from idunno.models.starts.steps import Shell, Step
 from idunno.models.starts.volumes import unmounted
@@ -33,6 +34,7 @@ class ContainerStart:
     def __init__(self, config: RunConfig, build: Build | None, options: ProjectOptions) -> None:
         self._config, self._build, self._options = config, build, options
         self._service = build.project.service if build else None
+        self.settings = RunSettings(build.service if build else Recipe("", "service"))
         self.variables = assignments(config.env or [])
         self.replacement = self._replacement()  # of ENTRYPOINT and CMD
         self.command = self.replacement or (*(config.entrypoint or ()), *(config.cmd or ()))
@@ -79,7 +81,7 @@ class ContainerStart:
     def differences(self, supplied: Collection[str]) -> list[str]:
         """One line each. Every user can read them, so they have no values. `supplied`: the names of
         the version's variables."""
-        found = [*self._of_image(), *self._of_service(supplied)]
+        found = [*self._of_image(), *self._of_service(supplied), *self.settings.unreadable()]
         if self._build is not None:
             found += self._build.project.warnings
         if self._build is not None and self._build.written is not None:

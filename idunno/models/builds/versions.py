@@ -37,6 +37,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     build, options = plan.build, plan.options
     config = image.config if image else expected_config(build)
     start = ContainerStart(config, build, options)
+    settings = (plan.exported.container if plan.exported else None) or start.settings
     container = Container(
         image=image.id if image else "",
         architecture=image.architecture if image else own_architecture(),
@@ -48,6 +49,10 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         has_hub_cache=image is not None and image.has_hub_cache,
         flags=recorded_flags(plan),
         fingerprint=fingerprint,
+        stop_grace_s=settings.stop_grace_s,
+        stop_signal=settings.stop_signal,
+        has_init=settings.has_init,
+        shm_bytes=settings.shm_bytes,
     )
     workers, differences = start.workers(), tuple(start.differences(_supplied(plan)))
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says

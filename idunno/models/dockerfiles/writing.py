@@ -29,6 +29,7 @@ from idunno.models.projects.folder import Folder, joined, parents
 from idunno.models.runs.options import ProjectOptions
 from idunno.models.starts import programs
 from idunno.models.starts.credentials import is_credential, redacted
+from idunno.models.starts.run_settings import RunSettings
 from idunno.models.starts.volumes import unmounted
 
 NAMED_MAX: Final = 50
@@ -212,6 +213,8 @@ def _differences(project: Project, serving: Serving) -> Iterator[str]:
     for other in recipes_in(folder):
         if other.error:
             yield f"{other.source}: nothing of it is applied, because it cannot be read ({other.error})"
+        if recipe.kind != "service" and (other.dockerfile or "python" in other.base):  # it may be the app's
+            yield from RunSettings(other).unapplied()
     for name in serving.modules:
         text = folder.text(name)
         if re.search(r"\bbentoml\.(\w+\.(get|load_model)|models\.BentoModel)\(", text):

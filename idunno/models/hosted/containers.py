@@ -24,6 +24,11 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     # These two are for the client of the next deploy.
     flags: tuple[tuple[str, str], ...] = ()  # `--command`, `--port`, `--python` and `--apt`, with their values
     fingerprint: str = ""  # of the image's sources, or its id in the engine
+    # These are from its service in Compose. A worker of release 0.6.0 ignores them.
+    stop_grace_s: int = 0  # it only raises the stop timeout
+    stop_signal: str = ""  # a name or number, which replaces STOPSIGNAL
+    has_init: bool = False
+    shm_bytes: int = 0  # only for a warning: /dev/shm follows the memory limit
 
 
 def own_architecture() -> str:

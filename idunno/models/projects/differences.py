@@ -159,6 +159,10 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Differe
         yield _plain(f"{source}: the variables in {file} are not set: add `--env-file`")
     for companion in recipe.companions:
         yield _quoting(folder, source, companion.split(), "is not started")
+    if recipe.run_settings:
+        from idunno.models.starts.run_settings import RunSettings  # few projects need it
+
+        yield from map(_plain, RunSettings(recipe).unapplied())
 
 
 def _of_volumes(declared: Declarations) -> Iterator[Difference]:

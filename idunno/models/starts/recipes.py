@@ -42,6 +42,8 @@ class Recipe:
     env_files: list[str] = field(default_factory=list)
     companions: list[str] = field(default_factory=list)
     """The other processes and services that it is declared with."""
+    run_settings: dict[str, str] = field(default_factory=dict)
+    """The keys for RunSettings, with their values as written."""
     error: str = ""
     """Why the file cannot be read."""
 

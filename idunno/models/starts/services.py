@@ -10,6 +10,7 @@ from idunno.models.starts.recipes import Recipe, in_shell
 from idunno.models.starts.shell import Words, commands_of, words_of
 
 SERVICES_MAX: Final = 100
+_RUN_SETTINGS: Final = ("stop_grace_period", "stop_signal", "init", "shm_size")
 
 
 def recipes_in(source: str, text: str) -> list[Recipe]:
@@ -41,6 +42,7 @@ def _of_compose(source: str, name: str, service: dict[Any, Any]) -> Recipe:
         companions=[_text(one) for one in _items(service.get("depends_on"))],
         name=name,
         has_ports=bool(service.get("ports") or service.get("expose")),
+        run_settings={key: _text(service[key]) for key in _RUN_SETTINGS if service.get(key) is not None},
     )
     if build := service.get("build"):
         context = _text(_mapping(build).get("context", build))
