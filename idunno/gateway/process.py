@@ -148,7 +148,7 @@ class Process:
                     server.set_readiness(message)
             case Drain():
                 self.dispatcher.drain()
-                self._tasks.begin(self._drain(message.grace_s), "end")
+                self._tasks.begin(self._drain(message), "end")
             case GetStats():
                 self._link.respond(self._stats(message))
             case Invite():
@@ -196,30 +196,32 @@ class Process:
         invitation = await self.dispatcher.inbound.invite(invite.node, at_node_port=invite.at_node_port)
         self._link.respond(ControlResponse(invite.id, invitation=invitation))
 
-    async def _drain(self, grace_s: float) -> None:
+    async def _drain(self, drain: Drain) -> None:
         def fail_all() -> None:
             stopping = Stopping("this node is stopping: send the request to another one")
             self.service.calls.fail_all(stopping)
             self.dispatcher.fail_all(stopping)
 
-        loop = asyncio.get_running_loop()
-        end_s = loop.time() + grace_s
-        loop.call_at(end_s - LAST_WORDS_S, fail_all)
-        await asyncio.gather(*(server.close(grace_s) for server in self._servers))
-        await self._finish_work(end_s)
+        clock = asyncio.get_running_loop().time
+        end_s = clock() + drain.app_grace_s - LAST_WORDS_S
+        work = self._tasks.begin(self._finish_work(drain.app_grace_s), "drain")
+        await asyncio.wait([work], timeout=drain.grace_s - LAST_WORDS_S)
+        while not work.done() and self.dispatcher.is_app_busy and clock() < end_s:
+            await asyncio.wait([work], timeout=IDLE_CHECK_S)
         fail_all()
+        await asyncio.wait([work], timeout=LAST_WORDS_S)
+        work.cancel()
         self.service.kept.flush()
         self.service.failures.flush()
         self.ended.set()
 
-    async def _finish_work(self, end_s: float) -> None:
-        """Wait for the requests that came from the node, or from other gateways."""
+    async def _finish_work(self, within_s: float) -> None:
+        """Wait for the requests of clients, then for those of the node and of other gateways."""
+        await asyncio.gather(*(server.close(within_s) for server in self._servers))
         idle_checks = 0
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(end_s):
-                while idle_checks < 2:  # between them the last responses leave, and batches on their way arrive
-                    await asyncio.sleep(IDLE_CHECK_S)
-                    idle_checks = 0 if self._rpcs.open or self.dispatcher.is_busy else idle_checks + 1
+        while idle_checks < 2:  # between them the last responses leave, and batches on their way arrive
+            await asyncio.sleep(IDLE_CHECK_S)
+            idle_checks = 0 if self._rpcs.open or self.dispatcher.is_busy else idle_checks + 1
 
 
 async def _run(control: int) -> None:

@@ -170,6 +170,8 @@ class Drain(msgspec.Struct, frozen=True, tag="drain"):
     """Take no more requests, finish those in flight, and end."""
 
     grace_s: float
+    app_grace_s: float
+    """What `grace_s` is extended to while an app has open requests or background work."""
 
 
 class GetStats(msgspec.Struct, frozen=True, tag="look"):

@@ -217,6 +217,13 @@ class Dispatcher:
             for pool in self._pools.values()
         )
 
+    @property
+    def is_app_busy(self) -> bool:
+        """Whether an app works on a request of this gateway, or in the background on this node."""
+        sent = (one for pool in self._pools.values() for channel in pool.busy_channels() for one in channel.in_flight)
+        has_local_work = any(channel.web.open or channel.web.in_flight for channel in self._local_channels())
+        return has_local_work or any(one.web_step is not None or self.has_volume(one.model) for one in sent)
+
     def fail_all(self, error: IdunnoError) -> None:
         """Fail all unfinished and further requests. Steps still pass, since they close streams."""
         self._refusal = error

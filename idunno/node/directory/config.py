@@ -27,7 +27,10 @@ from idunno.node.system.disk import replace_file
 HTTP_ADDRESSES_MAX: Final = 64
 """Their sockets go to the gateway in one packet (ipc/packets.py)."""
 STOP_S: Final = 10
-"""The longest that a stop takes, apart from waiting for load balancers and requests."""
+"""The longest that a stop takes, apart from waiting for load balancers, requests and apps."""
+APP_DRAIN_S: Final = 60
+APP_STOP_S: Final = 120
+"""The default stop timeout of an app with a volume."""
 CONFIG_FILE: Final = "node.toml"
 
 
@@ -145,6 +148,10 @@ class NodeConfig:
     serves. Set it to more than a load balancer needs to notice."""
     drain_s: int = 20
     """The most seconds that requests in flight get after that. An idle node does not wait."""
+    app_stop_s: int = APP_STOP_S
+    """The most seconds that an app gets to exit when this node
+    [stops](../integrations/load-balancer.md#what-happens-at-a-stop), whatever its `--stop-timeout`.
+    It also caps the 60 s that an app's requests get before that."""
     gateway_port: int = 0
     """A separate TCP port, on the host of `listen`, at which other nodes' gateways connect to this
     one. It must be open to all nodes. 0 means that they use the port of `listen`."""
@@ -214,9 +221,14 @@ class NodeConfig:
         return self.advertise or self.listen
 
     @property
+    def app_drain_s(self) -> int:
+        """The time that the requests and background work of apps get at a stop."""
+        return max(self.drain_s, min(APP_DRAIN_S, self.app_stop_s))
+
+    @property
     def stop_s(self) -> int:
         """The longest that a stop takes."""
-        return self.unready_s + self.drain_s + STOP_S
+        return self.unready_s + self.app_drain_s + self.app_stop_s + STOP_S
 
 
 class HttpAddress(NamedTuple):
@@ -371,5 +383,7 @@ def save_config(directory: Path, config: NodeConfig) -> None:
         del settings["containers"]
     if config.http_trusted_proxies == "127.0.0.1":  # likewise
         del settings["http_trusted_proxies"]
+    if config.app_stop_s == APP_STOP_S:  # likewise
+        del settings["app_stop_s"]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

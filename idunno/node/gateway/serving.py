@@ -163,7 +163,7 @@ class Serving:
 
     async def drain(self) -> None:
         """Finish the requests in flight, and accept no more."""
-        await self.gateway.drain(self._config.drain_s)
+        await self.gateway.drain(self._config.drain_s, self._config.app_drain_s)
 
     async def stop(self) -> None:
         await self._certificate.stop()

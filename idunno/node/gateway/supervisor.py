@@ -195,14 +195,14 @@ class GatewaySupervisor:
             self._outbox.put(readiness)
         self._readiness = readiness
 
-    async def drain(self, grace_s: float) -> None:
+    async def drain(self, grace_s: float, app_grace_s: float) -> None:
         """Let the gateway finish the requests in flight, and exit. New connections are refused,
         because they would get no response. A gateway that hangs is not waited for."""
         self._stopping.set()
         self._close_sockets()
         if self._packets is None:
             return
-        self._outbox.put(Drain(grace_s))
+        self._outbox.put(Drain(grace_s, app_grace_s))
         self._tasks.begin(self._end_drain_if_hung(), "drain")
         await self._drained.wait()
 
