@@ -4,10 +4,14 @@
 #
 # Why: online requests bypass the agent (inference.py). If the process hangs or dies, only this
 #      shows whether a request or the agent's task was the cause.
+#
+# The agent writes one flag: during a *hold*, the process begins no work. Each side sets its own
+# flag before it reads the other's, so a held process that is at rest stays so.
 from __future__ import annotations
 
 import mmap
 import struct
+import time
 import zlib
 from contextlib import suppress
 from typing import Annotated, Final, TypeVar
@@ -20,6 +24,12 @@ _FIELDS: Final = struct.Struct("<ddd")
 """When the current request began (0: there is none), the total time of requests, and when the last
 one arrived (0: never)."""
 _MISMATCH_AT: Final = _FIELDS.size
+_HELD_AT: Final = _MISMATCH_AT + 1
+RUNNER_THREAD: Final = _HELD_AT + 1
+APP_LOOP: Final = _HELD_AT + 2
+"""The flags of the two threads that begin work: batches and tasks, and web requests."""
+HOLD_POLL_S: Final = 0.002
+"""How often each side reads the other's flag during a hold."""
 _WEB_AT: Final = 32
 """The same fields for a web app's loop, which has its own thread. The first is when it last ran."""
 _BEGUN: Final = slice(56, 64)
@@ -100,6 +110,28 @@ class Activity:
         """When the last request came; 0: none did."""
         return max(self._both(2))
 
+    def set_held(self, is_held: bool) -> None:
+        if not self.is_closed:
+            self._page[_HELD_AT] = is_held
+
+    def try_work(self, thread: int) -> bool:
+        """Mark the thread as working, until `rest`. Returns whether it may begin anything new."""
+        self._page[thread] = 1
+        return not self._page[_HELD_AT]
+
+    def wait_while_held(self) -> None:
+        """Block the runner's thread until it may work."""
+        while not self.try_work(RUNNER_THREAD):
+            self.rest(RUNNER_THREAD)
+            time.sleep(HOLD_POLL_S)
+
+    def rest(self, thread: int) -> None:
+        self._page[thread] = 0
+
+    @property
+    def is_at_rest(self) -> bool:
+        return not (self._page[RUNNER_THREAD] or self._page[APP_LOOP])
+
     def report_mismatch(self) -> None:
         """The model's compiled form has differed from its library, and is turned off."""
         self._page[_MISMATCH_AT] = 1
@@ -163,6 +195,10 @@ class Activity:
             return msgspec.json.decode(zlib.decompressobj().decompress(self._page[place], _REPORT_BYTES_MAX), type=kind)
         except (zlib.error, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return []
+
+    @property
+    def is_closed(self) -> bool:
+        return self._page.closed
 
     def close(self) -> None:
         self._page.close()

@@ -44,7 +44,7 @@ from idunno.features.replay.runner import Outputs, Recorder, replay
 from idunno.features.secrets.runner import published, set_variables, take_variables
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc import control
-from idunno.ipc.activity import Activity
+from idunno.ipc.activity import RUNNER_THREAD, Activity
 from idunno.ipc.control import (
     MODEL_NICE,
     STACK_SIGNAL,
@@ -387,6 +387,7 @@ class ServeLoop:
 
     def __init__(self, pipe: AgentPipe, free_memory: Callable[[], None]) -> None:
         self.slicer = TimeSlicer()
+        self.activity: Activity | None = None
         self._pipe, self._free_memory = pipe, free_memory
         self._channel: RequestHandler | None = None
         self._poll = select.poll()
@@ -405,7 +406,7 @@ class ServeLoop:
         """
         has_worked, spinner = False, Spinner(self._poll.poll)
         while True:
-            arrived = spinner.poll(FREE_S * 1000 if has_worked else None)
+            arrived = self._rest_in(spinner.poll, FREE_S * 1000 if has_worked else None)
             has_worked = bool(arrived)
             if not arrived:
                 self._free_memory()
@@ -427,13 +428,15 @@ class ServeLoop:
         while self._channel is not None and not self.slicer.is_due(time.monotonic()):
             if not select.select([self._channel], [], [], wait_s)[0]:
                 break
+            self._wait_while_held()
             self._serve(self._channel)
             wait_s = LINGER_S
+        self._wait_while_held()
         return self._pipe.stopped()
 
     def await_turn(self) -> float | None:
         """Serve online requests while a task is paused. Returns as AwaitTurn does."""
-        while self._pipe.fileno() not in dict(self._poll.poll()):
+        while self._pipe.fileno() not in dict(self._rest_in(self._poll.poll)):
             if self._channel is not None:
                 self._serve(self._channel)
         request = self._pipe.read()
@@ -452,13 +455,27 @@ class ServeLoop:
                 result = thread.submit(work)
                 result.add_done_callback(lambda _: os.write(end, b"."))
                 while self._channel is not None:
-                    if ended in dict(waiting.poll()):
+                    if ended in dict(self._rest_in(waiting.poll)):
                         break
                     self._serve(self._channel)
                 return result.result()
         finally:
             os.close(ended)
             os.close(end)
+
+    def _rest_in(
+        self, poll: Callable[[float | None], list[tuple[int, int]]], timeout_ms: float | None = None
+    ) -> list[tuple[int, int]]:
+        """Wait for work, and then for the end of a hold (ipc/activity.py)."""
+        if self.activity is not None:
+            self.activity.rest(RUNNER_THREAD)
+        arrived = poll(timeout_ms)
+        self._wait_while_held()
+        return arrived
+
+    def _wait_while_held(self) -> None:
+        if self.activity is not None:
+            self.activity.wait_while_held()
 
     def _serve(self, channel: RequestHandler) -> None:
         try:
@@ -542,7 +559,7 @@ def main() -> None:
         sys.setswitchinterval(GIL_SWITCH_S)
         runner.observer = _observer(page)
         packets, activity = Packets(inherited_socket(channel)), Activity(page)
-        runner.streaks = Streaks(activity.report_requests)
+        work.activity, runner.streaks = activity, Streaks(activity.report_requests)
         work.open(RequestHandler(packets, runner.model, activity, runner.observer, runner.streaks))
         runner.on_mismatch, runner.on_parts = activity.report_mismatch, activity.report_parts
         BOARD.report = activity.report_hints

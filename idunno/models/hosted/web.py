@@ -63,7 +63,11 @@ def is_heartbeat(request: WebRequest, response_headers: Headers) -> bool:
     """Whether it is the endless event stream by which Gradio notices that a page is still open."""
     if request.method != "GET" or not request.path.rpartition(b"/")[0].endswith(b"/heartbeat"):
         return False
-    return dict(response_headers).get(b"content-type", b"").startswith(b"text/event-stream")
+    return is_event_stream(response_headers)
+
+
+def is_event_stream(headers: Headers) -> bool:
+    return any(name.lower() == b"content-type" and value.startswith(b"text/event-stream") for name, value in headers)
 
 
 def is_row(request: WebRequest, body: bytes, route: str) -> bool:

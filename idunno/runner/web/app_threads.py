@@ -33,10 +33,12 @@ class AppThreads:
 
     def are_busy(self, now_s: float) -> bool:
         """False only the second time that none works: a thread may be between two tasks."""
-        self._since_s = {one: self._since_s.get(one, now_s) for one in self._working()}
-        were_busy = self._were_busy
-        self._were_busy = any(now_s - since_s < PERMANENT_S for since_s in self._since_s.values())
+        were_busy, self._were_busy = self._were_busy, self.count_busy(now_s) > 0
         return were_busy or self._were_busy
+
+    def count_busy(self, now_s: float) -> int:
+        self._since_s = {one: self._since_s.get(one, now_s) for one in self._working()}
+        return sum(now_s - since_s < PERMANENT_S for since_s in self._since_s.values())
 
     def _working(self) -> set[threading.Thread]:
         frames = thread_frames()

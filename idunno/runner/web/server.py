@@ -50,6 +50,7 @@ from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
 from idunno.runner.web.app_threads import AppThreads
 from idunno.runner.web.call import AppCall
+from idunno.runner.web.hold import RequestGate
 from idunno.runner.web.tunnels import AppTunnels
 
 TICK_S: Final = 0.1
@@ -80,6 +81,7 @@ class WebServer:
         self._has_batch, self._wake = os.pipe()
         self._is_ticking, self._hung = False, 0
         self._threads = AppThreads(str(app.folder))
+        self._gate = RequestGate(activity, self._running, self._threads)
         self._watch = WebWatch(streaks, app, context.signature)
         self._tick_s = self._cpu_s = 0.0  # the clocks at the last tick
         self._ended_s: list[float] = []  # the durations of requests since then
@@ -168,9 +170,12 @@ class WebServer:
 
     async def _run(self, call: AppCall, step: int, opened_s: float) -> None:
         now_s = time.monotonic()
-        call.cancel_s = now_s + self._timeout_s
         self._activity.on_web_request(step, now_s)
         try:
+            if not self._gate.check():
+                await self._gate.wait()
+                opened_s = now_s = time.monotonic()
+            call.cancel_s = now_s + self._timeout_s
             await self._app.serve(call.request, call.receive, call.send)
             self._watch.saw(call.request, call.body, call.status, now_s)
         except ModelFailed as error:
@@ -244,6 +249,7 @@ class WebServer:
         has_tunnels = any(self._tunnels.counts.values())
         has_requests = bool(self._calls or self._running) or has_tunnels
         self._is_ticking = has_requests or self._threads.are_busy(now_s)
+        self._gate.on_tick(is_last=not self._is_ticking)
         self._respond(0, calls=CallLoad(self._ended_s[:REQUESTS_MAX], busy_s, 0.0), has_tunnels=has_tunnels)
         is_hung = self._hung >= min(HUNG_MAX, self._app.threads)
         alive_s = now_s - self._timeout_s if is_hung else now_s if has_requests else 0.0

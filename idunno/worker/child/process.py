@@ -79,6 +79,7 @@ from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.child.cpu_use import CpuUse
+from idunno.worker.child.hold import Holds
 from idunno.worker.child.responses import EXTENSION_MAX, EXTENSION_MIN_S, Responses, charged_s  # noqa: F401
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
@@ -143,7 +144,7 @@ class ChildRunner:
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self._call_s, self._is_web = CALL_S, False
         self._hang_timer: asyncio.TimerHandle | None = None
-        self._excused_until_s = 0.0
+        self._excused_until_s, self._holds = 0.0, Holds(channel.activity if channel else None)
         self._responses = Responses(self._stdout)
         self._lines = LastLines()
         self._cpu_use: CpuUse | None = None
@@ -163,11 +164,11 @@ class ChildRunner:
 
     @property
     def cores_used(self) -> float:
-        return self._cpu_use.cores(self._requests_s) if self._cpu_use else 0.0
+        return self._cpu_use.cores(self._requests_s - self._holds.total_s) if self._cpu_use else 0.0
 
     @property
     def _requests_s(self) -> float:
-        return 0.0 if self._channel is None else self._channel.activity.requests_s
+        return 0.0 if self._channel is None else self._channel.activity.requests_s + self._holds.total_s
 
     @property
     def pid(self) -> int:
@@ -355,7 +356,9 @@ class ChildRunner:
 
     @asynccontextmanager
     async def between_requests(self) -> AsyncIterator[bool]:
-        yield self._state == "idle" and (self._channel is None or self._channel.activity.request_since() is None)
+        with self.excused():
+            async with self._holds.hold() as is_at_rest:
+                yield is_at_rest
 
     @property
     def has_ended_cleanly(self) -> bool:
