@@ -11,7 +11,9 @@ from idunno.models.kinds import entry_of, kind
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
 from idunno.sandbox.child.after_import import after_import
+from idunno.sandbox.volumes.layout import FIXED_PATHS
 from idunno.sandbox.volumes.links import LinkGuard, link_paths, watch_links
+from idunno.sandbox.volumes.real_paths import resolve_to_links
 from idunno.sandbox.volumes.static_files import serve_links
 
 
@@ -25,6 +27,8 @@ def link_volume(request: Load) -> None:
     except OSError as error:
         raise ModelFailed(f"the volume cannot be used: {error}") from None
     LinkGuard(links).install()
+    if Path(request.volume).with_name(FIXED_PATHS).exists():
+        resolve_to_links(links)
     watch_links(links, Path.home())
     after_import({"starlette.staticfiles": partial(serve_links, links)})
 

@@ -10,7 +10,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import json
 import logging
 import os
@@ -19,21 +18,20 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from idunno.base.tasks import in_thread
 from idunno.ipc.control import MODEL_NICE
 from idunno.ipc.spawn import HASH_SEED, INHERITED, VARIABLES
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.volumes import SIZE_MAX
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.container_usage import Usage, UsageFile
-from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.child.readable import holder_of, node_python
-from idunno.sandbox.host import folders
 from idunno.sandbox.host.connect_calls import supervise_connects
 from idunno.sandbox.host.limits import Limits, PrintMeter, above_own_limit, exceeded_limit, memory_of
 from idunno.sandbox.host.memory_guard import MemoryGuard
+from idunno.sandbox.host.process_folders import ProcessFolder, ProcessFolders
 from idunno.sandbox.volumes.layout import VolumeMount
 
 if TYPE_CHECKING:
@@ -42,7 +40,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("idunno.worker")
 
-FOLDER: Final = "sandboxes"
 PRINT_PAUSE_S: Final = 0.003
 """The pause after each read of a process's stderr, so that it cannot keep the node's loop busy.
 Its pipe holds some 250 lines meanwhile."""
@@ -52,8 +49,6 @@ more than its lines do."""
 TRICKLE_LINES: Final = 128
 TRICKLE_BYTES: Final = 32 * 1024
 EXCESS_PAUSE_S: Final = 0.05
-_THIS_RUN: Final = os.urandom(4).hex()
-_NUMBERS: Final = itertools.count(1)
 
 
 class Pipes(asyncio.subprocess.SubprocessStreamProtocol):
@@ -111,7 +106,7 @@ class Sandbox:
 
     def __init__(
         self,
-        folder: str,
+        folder: ProcessFolder,
         transport: asyncio.SubprocessTransport,
         pipes: Pipes,
         limits: Limits,
@@ -125,7 +120,7 @@ class Sandbox:
         self._lock = None if volume is None else os.dup(volume.lock)  # the process may close its own
         self.path = path
         """The folders with its packages."""
-        self.given, self.own = f"{folder}/given", f"{folder}/own"  # to read, and to write
+        self.given, self.own = folder.given, folder.own
         self.kill_reason = ""
         """The limit for which the process was ended, as a sentence."""
         self.copied_bytes = 0
@@ -136,7 +131,7 @@ class Sandbox:
         """Above the print limit, it waits instead of ending: callers can make an app print."""
         self.before_removal: list[Callable[[], Awaitable[None]]] = []
         """Each is awaited once the process has ended, while its folder still exists."""
-        self._folder, self._print_meter = folder, PrintMeter()
+        self.folder, self._print_meter = folder, PrintMeter()
         pipes.on_stderr = self._on_stderr
         self._monitor = asyncio.create_task(self._enforce(limits), name="limits of a process")
         self._removal: asyncio.Task[None] | None = None
@@ -180,7 +175,7 @@ class Sandbox:
             for inspect in self.before_removal:
                 await inspect()
         finally:
-            await asyncio.to_thread(_remove, self._folder)
+            await self.folder.remove()
             if self.container is not None:
                 await self.container.remove()
 
@@ -236,6 +231,7 @@ class Sandboxes:
         from idunno.sandbox.child.confine import why_any_port, why_not  # it needs ctypes
 
         self.directory, self.limits = os.path.realpath(directory), limits or Limits()
+        self._folders = ProcessFolders(self.directory)
         self._variables = {name: os.environ[name] for name in INHERITED if name in os.environ}
         self._python = node_python(self._variables.get("LD_LIBRARY_PATH", ""))
         if java_home := java.find_home(os.environ):
@@ -258,13 +254,7 @@ class Sandboxes:
 
     async def remove_leftovers(self) -> None:
         """Remove the folders that a killed run of the node has left. They hold users' data."""
-
-        def remove() -> None:
-            for left in list(Path(self.directory, FOLDER).glob("*")):
-                if not left.name.startswith(_THIS_RUN):
-                    _remove(str(left))
-
-        await asyncio.to_thread(remove)
+        await self._folders.remove_leftovers()
         await self.podman.remove_leftovers()
 
     async def start(
@@ -293,15 +283,15 @@ class Sandboxes:
         container. `forks`: the server that forks it; None: it is a new interpreter.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
-        folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"
-        own = f"{folder}/own"
+        folder = await self._folders.fixed(volume.model) if volume and not image else self._folders.new()
+        own = folder.own
         plan = launcher.Plan(
             parent=os.getpid(),
             prefix=sys.prefix,
             path=self._python.path,
             environment=environment,
             is_confined=self._is_confined,
-            read=[*self._python.read, f"{folder}/given", *filter(None, [environment, *read])],
+            read=[*self._python.read, folder.given, *filter(None, [environment, *read])],
             listed=self._python.listed,
             write=own,
             network=network,
@@ -323,14 +313,15 @@ class Sandboxes:
             overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
         if volume is not None:
             plan, inherited = plan._replace(volume=volume.files, file_bytes_max=2 * SIZE_MAX), (*inherited, volume.lock)
-        container = ContainerFiles(self.podman) if image else None
-        if container is not None:
-            plan, inherited = container.added_to(plan, image, volume), (*inherited, container.usage.descriptor)
-        supervisor = supervise_connects() if plan.ports and self._is_confined else None
-        if supervisor is not None:
-            plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
+        container, supervisor = None, None
         try:
-            if libraries := await asyncio.to_thread(_make_folder, folder, environment):
+            container = ContainerFiles(self.podman) if image else None
+            if container is not None:
+                plan, inherited = container.added_to(plan, image, volume), (*inherited, container.usage.descriptor)
+            supervisor = supervise_connects() if plan.ports and self._is_confined else None
+            if supervisor is not None:
+                plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
+            if libraries := await in_thread(folder.make, environment):
                 inherited_path = self._variables.get("LD_LIBRARY_PATH")
                 overrides["LD_LIBRARY_PATH"] = f"{libraries}:{inherited_path}" if inherited_path else libraries
             pipes, variables = Pipes(loop), {**self._variables, **VARIABLES, **overrides, **given, **HASH_SEED}
@@ -352,7 +343,7 @@ class Sandboxes:
         except BaseException:
             if container is not None:
                 await container.remove()
-            await asyncio.to_thread(_remove, folder)
+            await folder.remove()
             raise
         finally:
             if supervisor is not None:
@@ -367,21 +358,3 @@ class Sandboxes:
             container,
             volume,
         )
-
-
-def _make_folder(folder: str, environment: str) -> str:
-    """Returns the empty folder for `packages.use_libraries`; "" if the environment has no shared
-    libraries."""
-    for name in ("given", "own"):
-        os.makedirs(f"{folder}/{name}", 0o700)
-    if not environment or not os.path.isdir(f"{environment}/{LIBRARIES}"):
-        return ""
-    os.mkdir(libraries := f"{folder}/own/{LIBRARIES}")
-    return libraries
-
-
-def _remove(folder: str) -> None:
-    try:
-        folders.remove(folder)
-    except OSError as error:  # the next start of the node tries again
-        log.warning("folder of a process not removed", extra={"path": folder, "error": str(error)})

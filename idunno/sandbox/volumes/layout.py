@@ -17,6 +17,9 @@ SUBORDINATE: Final = "subordinate"
 """Exists if files may belong to a container's ids."""
 RELEASED: Final = "released"
 """Exists from the last copy of a move until a process starts again."""
+FIXED_PATHS: Final = "fixed-paths"
+"""Exists if the app's resolved paths have no epoch (real_paths.py). A folder that 0.6.0 has made
+lacks it: its app may compare them with those that it has stored."""
 
 
 class VolumeMount(NamedTuple):
@@ -25,3 +28,7 @@ class VolumeMount(NamedTuple):
     files: str
     paths: Sequence[str]
     lock: int  # a descriptor, which it keeps open
+
+    @property
+    def model(self) -> str:
+        return self.files.split("/")[-2].rsplit(".", 2)[0]

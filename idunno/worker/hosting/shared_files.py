@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import itertools
 import os
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from idunno.base.errors import NoRoom
 from idunno.ipc.control import SOURCES_MAX, WORKING_FOLDER
@@ -22,6 +23,8 @@ from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.storage.working_folder import make_copy
 
 OUTPUT: Final = "idunno-output.jsonl"
+
+T = TypeVar("T")
 
 
 class SharedFiles:
@@ -39,13 +42,13 @@ class SharedFiles:
     ) -> str:
         """The path at which the process finds the model's folder."""
         sandbox_path = next(self._folders)
-        await on_disk(lambda: folders.link(folder, sandbox_path))
+        await self._on_disk(lambda: folders.link(folder, sandbox_path))
         if fetched is not None and fetched.folders:
-            return await on_disk(lambda: self._share_with_fetched(sandbox_path, fetched))
-        if is_writable and (working := await on_disk(lambda: self._share_copy(sandbox_path))):
+            return await self._on_disk(lambda: self._share_with_fetched(sandbox_path, fetched))
+        if is_writable and (working := await self._on_disk(lambda: self._share_copy(sandbox_path))):
             return working
-        if runs_code and await on_disk(lambda: any(os.path.isdir(f"{one}/onnx") for one in self._sandbox.path)):
-            await on_disk(lambda: copy_external_data(Path(sandbox_path)))
+        if runs_code and await self._on_disk(lambda: any(os.path.isdir(f"{one}/onnx") for one in self._sandbox.path)):
+            await self._on_disk(lambda: copy_external_data(Path(sandbox_path)))
         return sandbox_path
 
     def _share_copy(self, folder: str) -> str:
@@ -76,21 +79,25 @@ class SharedFiles:
         """The path at which the process finds an input. It is stable while the process has it
         open. `kept`: how many inputs stay in its folder."""
         sandbox_path, copied = self._inputs.pop(path, ("", None))
-        if copied is not None and copied != await on_disk(lambda: _version(path)):  # it has got more blocks
-            await on_disk(lambda: folders.remove(os.path.dirname(sandbox_path)))
+        if copied is not None and copied != await self._on_disk(lambda: _version(path)):  # it has got more blocks
+            await self._on_disk(lambda: folders.remove(os.path.dirname(sandbox_path)))
             sandbox_path = ""
         if not sandbox_path:
             while len(self._inputs) >= kept:
                 oldest, _ = self._inputs.pop(next(iter(self._inputs)))
-                await on_disk(partial(folders.remove, os.path.dirname(oldest)))
+                await self._on_disk(partial(folders.remove, os.path.dirname(oldest)))
             sandbox_path = f"{next(self._folders)}/{os.path.basename(path)}"
-            copied = await on_disk(lambda: _share(path, sandbox_path))
+            copied = await self._on_disk(lambda: _share(path, sandbox_path))
         self._inputs[path] = sandbox_path, copied
         return sandbox_path
 
     async def take_output(self, path: str, size: int) -> bool:
         """Move the output to `path`. Returns False if the process has left none of that size."""
-        return await on_disk(lambda: folders.take(self.output, path, size))
+        return await self._on_disk(lambda: folders.take(self.output, path, size))
+
+    async def _on_disk(self, work: Callable[[], T]) -> T:
+        """With a volume, the next process has the same paths."""
+        return await on_disk(partial(self._sandbox.folder.use, work) if self._sandbox.volume else work)
 
 
 def copy_external_data(folder: Path) -> None:

@@ -18,7 +18,7 @@ from typing import BinaryIO, Final, NamedTuple
 from idunno.base.errors import DiskFailed
 from idunno.sandbox.host import folders
 from idunno.sandbox.volumes import trees
-from idunno.sandbox.volumes.layout import CLUSTER, FILES, LOCK, RELEASED, SUBORDINATE
+from idunno.sandbox.volumes.layout import CLUSTER, FILES, FIXED_PATHS, LOCK, RELEASED, SUBORDINATE
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.helper import Helper, helper_for
 
@@ -134,6 +134,7 @@ class VolumeFolder:
         self.path.parent.mkdir(0o700, exist_ok=True)
         self._incomplete.mkdir(0o700)
         trees.write_atomically(self._incomplete / CLUSTER, cluster)
+        (self._incomplete / FIXED_PATHS).touch()
         if in_container:
             (self._incomplete / SUBORDINATE).touch()
 
