@@ -19,6 +19,7 @@ from idunno.ipc import packets, replay_page, sample_page
 from idunno.ipc.activity import Activity
 from idunno.ipc.inference import BatchResponse, encode
 from idunno.models.signature import Signature
+from idunno.worker.child.stops import Stops
 from idunno.worker.hosting.own_folder import OwnFolders
 
 _NUMBERS: Final[Iterator[int]] = itertools.count(1)
@@ -112,7 +113,7 @@ class ProcessChannels:
         """Each says whether its part of the node could now keep what the process holds."""
         self.log_of: Callable[[str, int, int], Callable[[list[str]], None]] = lambda *_: lambda lines: None
         """Takes a model, its version and a process id, and returns where its lines go."""
-        self.folders = OwnFolders()
+        self.folders, self.stops = OwnFolders(), Stops()
         self._open: dict[int, ProcessChannel] = {}
 
     def __iter__(self) -> Iterator[ProcessChannel]:
