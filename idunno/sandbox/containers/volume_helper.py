@@ -48,11 +48,22 @@ class Jobs:
         return trees.stored_bytes(self._files)
 
     def mirror(self, mapped: list[int]) -> str:
+        """Returns the mirror's digest."""
         self._is_mirrored = True
-        return self._mirror.update(self._files, self._root_id, set(mapped))
+        self._mirror.update(self._files, self._root_id, set(mapped))
+        return self._mirror.digest()
 
-    def save_mirror(self) -> None:
+    def settle_mirror(self, mapped: list[int]) -> bool:
+        return self._mirror.settle(self._files, set(mapped))
+
+    def mirror_paused(self, mapped: list[int]) -> None:
+        self._is_mirrored = True
+        self._mirror.update(self._files, self._root_id, set(mapped), is_paused=True)
+
+    def save_mirror(self) -> str:
+        """Returns the mirror's digest."""
         self._mirror.save()
+        return self._mirror.digest()
 
     def list_parts(self) -> list[parts.Part]:
         """Of the mirror if this process has updated it, else of the files themselves."""

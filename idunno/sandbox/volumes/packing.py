@@ -22,17 +22,17 @@ def entries(top: Path, root_id: int | None) -> Iterator[tuple[Entry, trees.Found
     for found in trees.walk(top):
         status = found.status
         user, group = in_container(status.st_uid, root_id), in_container(status.st_gid, root_id)
-        entry = Entry(found.path, FILE, stat.S_IMODE(status.st_mode), user, group, status.st_mtime_ns)
+        entry = Entry(found.path, FILE, stat.S_IMODE(status.st_mode), user, group, status.st_mtime_ns, status.st_size)
         if stat.S_ISDIR(status.st_mode):
-            yield entry._replace(kind=FOLDER, modified_ns=0), found  # a passing lock file is no change
+            yield entry._replace(kind=FOLDER, modified_ns=0, size=0), found  # a passing lock file is no change
         elif stat.S_ISLNK(status.st_mode):
-            yield entry._replace(kind=LINK, target=os.readlink("", dir_fd=found.descriptor)), found
+            yield entry._replace(kind=LINK, size=0, target=os.readlink("", dir_fd=found.descriptor)), found
         elif status.st_ino in first_paths:
-            yield entry._replace(kind=HARD_LINK, target=first_paths[status.st_ino]), found
+            yield entry._replace(kind=HARD_LINK, size=0, target=first_paths[status.st_ino]), found
         elif stat.S_ISREG(status.st_mode):
             if status.st_nlink > 1:
                 first_paths[status.st_ino] = found.path
-            yield entry._replace(size=status.st_size), found
+            yield entry, found
 
 
 def content(top: Path, root_id: int | None) -> Content:

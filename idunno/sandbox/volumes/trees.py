@@ -45,13 +45,16 @@ def _walk(found: Found) -> Iterator[Found]:
     if not stat.S_ISDIR(found.status.st_mode):
         return
     _allow(found, os.R_OK | os.X_OK)
+    prefix = os.path.join(found.path, "")
     for name in sorted(os.listdir(found.handle)):
         try:
             descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=found.descriptor)
         except FileNotFoundError:  # the app has just removed it
             continue
-        with closing(descriptor):
-            yield from _walk(Found(os.path.join(found.path, name), os.fstat(descriptor), descriptor))
+        try:  # `closing` costs as much as the system calls, and the app may be paused
+            yield from _walk(Found(prefix + name, os.fstat(descriptor), descriptor))
+        finally:
+            os.close(descriptor)
 
 
 def stored_bytes(top: str | Path) -> int:
@@ -59,10 +62,22 @@ def stored_bytes(top: str | Path) -> int:
     total, linked = 0, set[int]()
     for found in walk(top):
         status = found.status
-        total += ENTRY_BYTES if status.st_ino in linked else max(ENTRY_BYTES, status.st_blocks * 512)
+        total += ENTRY_BYTES if status.st_ino in linked else counted_bytes(status)
         if status.st_nlink > 1:
             linked.add(status.st_ino)
     return total
+
+
+def counted_bytes(status: os.stat_result) -> int:
+    """What a file counts for. After the mirror's reflink, XFS sets aside up to its size again
+    for later writes, which is not the app's doing."""
+    allocated, size = status.st_blocks * 512, status.st_size + -status.st_size % ENTRY_BYTES
+    return max(ENTRY_BYTES, min(allocated, size), allocated - size)
+
+
+def open_to_read(found: Found) -> int:
+    _allow(found, os.R_OK)
+    return os.open(found.handle, os.O_RDONLY)
 
 
 def pieces_of(found: Found) -> Iterator[tuple[int, bytes]]:
@@ -74,7 +89,7 @@ def pieces(path: str | Path, size: int) -> Iterator[tuple[int, bytes]]:
     """The data in a regular file's first `size` bytes, by offset, without its holes."""
     with closing(os.open(path, os.O_RDONLY)) as file:
         end = 0
-        while end < size and (extent := _next_extent(file, end)):
+        while end < size and (extent := next_extent(file, end)):
             start, end = extent[0], min(extent[1], size)
             for offset in range(start, end, PIECE_BYTES_MAX):
                 if data := os.pread(file, min(PIECE_BYTES_MAX, end - offset), offset):
@@ -120,7 +135,8 @@ def closing(descriptor: int) -> Iterator[int]:
         os.close(descriptor)
 
 
-def _next_extent(file: int, offset: int) -> tuple[int, int] | None:
+def next_extent(file: int, offset: int) -> tuple[int, int] | None:
+    """The start and end of the first run of data from this offset on."""
     try:
         start = os.lseek(file, offset, os.SEEK_DATA)
         return start, os.lseek(file, start, os.SEEK_HOLE)

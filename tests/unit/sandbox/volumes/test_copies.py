@@ -51,9 +51,9 @@ def test_the_mirror_notices_writes_through_a_mapping_that_has_ended(top, tmp_pat
 
     def update(*mapped):
         local = Mirror(tmp_path / "mirror")
-        digest = local.update(top, None, mapped)
+        local.update(top, None, mapped)
         local.save()
-        return digest, copy_of(local.content()).getvalue()
+        return local.digest(), copy_of(local.content()).getvalue()
 
     with open(top / "data/a", "r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
         inode = os.fstat(file.fileno()).st_ino
@@ -72,9 +72,11 @@ def test_the_mirror_drops_removed_files_and_leaves_the_reserve(top, tmp_path, mo
     with pytest.raises(OSError, match="no room"):
         Mirror(tmp_path / "mirror", 1 << 60).update(top, None)
     local = Mirror(tmp_path / "mirror")
-    before = local.update(top, None)
+    local.update(top, None)
+    before = local.digest()
     (top / "data/a").unlink()
-    assert local.update(top, None) != before
+    local.update(top, None)
+    assert local.digest() != before
     local.save()
     assert len(os.listdir(tmp_path / "mirror")) == 1
 
