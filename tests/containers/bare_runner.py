@@ -8,14 +8,16 @@ import os
 import signal
 import sys
 
+from idunno.models.hosted.containers import Container
 from idunno.sandbox.child import container
 
 
 def main():
-    script, variables, own_ports = json.loads(sys.stdin.readline())
+    script, variables, own_ports, compose = json.loads(sys.stdin.readline())
     app = container.current()
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-    app.start(variables, ["sh", "-c", script] if isinstance(script, str) else script, own_ports)
+    command = ["sh", "-c", script] if isinstance(script, str) else script
+    app.start(variables, Container("", "", command, **compose), own_ports)
     while app.wait(0) is None:
         if signal.sigtimedwait([signal.SIGTERM], 0.02):
             app.stop(1000)

@@ -4,6 +4,7 @@ import asyncio
 import fcntl
 import json
 import os
+import re
 import shlex
 import signal
 import socket
@@ -38,11 +39,11 @@ class Node:
         self.folder, self.image = Path(folder), image
 
     @asynccontextmanager
-    async def running(self, script, variables=None, ports=(), own_ports=(), **limits):
+    async def running(self, script, variables=None, ports=(), own_ports=(), compose=None, **limits):
         sandboxes = Sandboxes(str(self.folder), Limits(**limits))
         box = await sandboxes.start("tests.containers.bare_runner", image=self.image, ports=ports and (*ports, 53))
         try:
-            box.pipes.stdin.write(json.dumps([script, variables or {}, own_ports]).encode() + b"\n")
+            box.pipes.stdin.write(json.dumps([script, variables or {}, own_ports, compose or {}]).encode() + b"\n")
             async with asyncio.timeout(60):
                 yield box
         finally:
@@ -232,7 +233,7 @@ async def test_nothing_outlives_a_killed_part(node, victim):
         ("os.fork(); os.fork(); x = b'x' * 60_000_000", "model_memory"),
         ("for _ in range(25): os.write(ctypes.CDLL(None).memfd_create(b'x', 0), bytes(10**7))", "model_memory"),
         (UNMAPPED_SEGMENTS, "model_memory"),
-        ("open('/dev/shm/x', 'wb').write(bytes(60_000_000)); x = b'x' * 145_000_000", "model_memory"),
+        ("os.system('head -c 150000000 /dev/zero > /dev/shm/x'); x = b'x' * 55_000_000", "model_memory"),
         ("open('/x', 'wb').write(bytes(40_000_000))", "sandbox_disk"),
         ("f = open('/x', 'wb'); os.unlink('/x'); f.write(bytes(40_000_000))", "sandbox_disk"),
         ("for _ in range(2100): threading.Thread(target=time.sleep, args=[1000]).start()", "threads"),
@@ -285,6 +286,45 @@ async def test_a_stop_reaches_the_server(node, script, status):
         assert await stopped(box) == status
 
 
+SAVES = """import os, signal, time
+def save(number, _): print('got', number); time.sleep(0.3); print('saved'); os._exit(0)
+signal.signal(15, save); signal.signal(2, save); time.sleep(0.1); print('ready'); time.sleep(1000)"""
+
+
+@pytest.mark.parametrize(
+    ("script", "compose", "expected"),
+    [
+        ("bash -c 'SERVER | cat; true'; sleep 0.2; echo last step", {}, "got 15\nsaved\n.*last step\n"),
+        ("SERVER & sleep 1000", {}, "got 15\nsaved\n"),
+        ("while true; do SERVER; done", {}, "got 15\nsaved\n"),
+        ("trap 'echo trap' TERM; SERVER; true", {}, "got 15\nsaved\ntrap\n"),
+        ("trap 'kill -INT $!' TERM; SERVER & wait", {}, "got 2\nsaved\n"),
+        ("SERVER; true", {"has_init": True, "stop_signal": "INT"}, "got 2\nsaved\n"),
+    ],
+    ids=["nested", "in the background", "a loop", "a trap that is deferred", "a trap that does not wait", "an init"],
+)
+async def test_a_server_behind_shells_gets_one_signal_and_finishes(node, script, compose, expected):
+    async with node.running(script.replace("SERVER", 'python -uc "$CODE"'), {"CODE": SAVES}, compose=compose) as box:
+        await box.pipes.stderr.readuntil(b"ready\n")
+        box.transport.terminate()
+        assert re.match(expected, (await box.pipes.stderr.read()).decode(), re.DOTALL)
+
+
+async def test_an_init_reaps_orphans_and_passes_on_the_exit_status(node):
+    code = "pid = int(os.popen('sleep 0.1 & echo $!').read())\nwhile os.path.exists(f'/proc/{pid}'): time.sleep(0.01)\nexit(3)"
+    async with node.running(shlex.split(python(code)), compose={"has_init": True}) as box:
+        await box.exited()
+        assert box.transport.get_returncode() == 3
+
+
+async def test_what_it_does_not_get_of_its_compose_file_is_named(node):
+    compose = {"has_init": True, "shm_bytes": 10**9}
+    output = await node.output("df -m /dev/shm", variables={"a.b": "1"}, compose=compose, memory_bytes=300 << 20)
+    assert "would drop the variable a.b" in output
+    assert "shm_size asks for 1,000 MB" in output
+    assert output.split()[-5] == "300"
+
+
 async def stopped(box):
     await box.pipes.stderr.readuntil(b"ready\n")
     box.transport.terminate()
@@ -302,7 +342,7 @@ async def test_an_images_user_volumes_owners_and_stop_signal(node, tmp_path):
     arguments = ["import", "-q", *(f"--change={change}" for change in changes), f"{GIVEN}/files.tar"]
     image = await Podman(node.folder).run(arguments, str(tmp_path))
     script = "set -e; : > /var/data/x; test ! -w /bin; trap 'exit 7' QUIT; echo ready; sleep 1000 & wait"
-    async with Node(node.folder, image.strip()).running(script) as box:
+    async with Node(node.folder, image.strip()).running(script, compose={"has_init": True}) as box:
         assert await stopped(box) == 7
 
 

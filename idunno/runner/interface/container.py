@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from idunno.models.hosted.containers import Container
+
 
 class AppContainer(Protocol):
     """A container that ends with this process. Its output goes to this process's stderr. The
     methods block, and any thread may call them."""
 
-    def start(self, variables: Mapping[str, str], command: Sequence[str] = (), own_ports: Sequence[int] = ()) -> None:
+    def start(self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = ()) -> None:
         """Start it, once. `variables` override the image's. The app may listen at `own_ports`. At
         other granted ports, its localhost leads to the machine's. Raises ModelFailed."""
 

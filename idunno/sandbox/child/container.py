@@ -2,8 +2,8 @@
 
 The supervisor first sends the namespaces to join. Then each message is a line of JSON:
 
-    runner      Start             the seconds within which to stop
-    supervisor         Started                                        the exit status
+    runner      Start             STOP
+    supervisor         Started            the exit status
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import idunno
 from idunno.base.errors import ModelFailed
@@ -27,7 +27,11 @@ from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import UsageFile
 from idunno.sandbox.volumes.layout import VolumeMount
 
+if TYPE_CHECKING:  # the supervisor has only the standard library
+    from idunno.models.hosted.containers import Container
+
 KILLED: Final = 128 + signal.SIGKILL
+STOP: Final = "stop"
 _LISTENING: Final = "0A"
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -43,6 +47,7 @@ class ContainerPlan(NamedTuple):
     usage: int  # the descriptor of its UsageFile
     nice: int
     volume: Sequence[Any] = ()  # its VolumeMount
+    memory_bytes: int = 0  # its limit, which is also the size of its /dev/shm
 
 
 class Start(NamedTuple):
@@ -51,6 +56,9 @@ class Start(NamedTuple):
     variables: dict[str, str]
     command: Sequence[str] = ()
     own_ports: Sequence[int] = ()
+    stop_signal: str = ""
+    has_init: bool = False
+    shm_bytes: int = 0
 
 
 class Started(NamedTuple):
@@ -69,8 +77,9 @@ class SupervisedContainer:
         self._status: int | None = None
         self._ended = threading.Event()
 
-    def start(self, variables: Mapping[str, str], command: Sequence[str] = (), own_ports: Sequence[int] = ()) -> None:
-        send(self._link, Start(dict(variables), list(command), list(own_ports)))
+    def start(self, variables: Mapping[str, str], settings: Container, own_ports: Sequence[int] = ()) -> None:
+        of_compose = settings.stop_signal, settings.has_init, settings.shm_bytes
+        send(self._link, Start(dict(variables), settings.command, list(own_ports), *of_compose))
         line = self._receive()
         started = Started(*json.loads(line)) if line else Started("its supervisor has ended")
         if started.error:
@@ -90,7 +99,7 @@ class SupervisedContainer:
         return self._status
 
     def stop(self, timeout_s: float) -> None:
-        send(self._link, timeout_s)
+        send(self._link, STOP)
         self.wait(timeout_s)
 
     def _await_end(self) -> None:

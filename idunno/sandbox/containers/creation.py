@@ -34,6 +34,8 @@ _UNMAPPED_USER: Final = re.compile(r"(setup user|set[ug]id|setgroups).*(invalid 
 _ROOT: Final = f"{HOME}/storage"
 NEVER_STARTED: Final = ("--pull=never", "--network=none", "--image-volume=ignore", "--entrypoint=none")
 """The options for a container of which only the files are read."""
+INIT: Final = ("/bin/sh", "-c", '(exec "$@"); exit', "init")
+"""A shell reaps orphans while it waits for a command. `--init` needs catatonit, which a node may lack."""
 _OPTIONS: Final = (
     f"--name={NAME}",
     "--log-driver=passthrough",
@@ -57,11 +59,12 @@ class ImageSettings(NamedTuple):
     """What the supervisor needs of an image's configuration."""
 
     volumes: Sequence[str] = ()
-    has_stop_signal: bool = False
+    stop_signal: str = ""
     user: str = ""
     home: str = ""  # its own value of $HOME
     working_directory: str = "/"
     command: Sequence[str] = ()
+    variable_names: Sequence[str] = ()
 
 
 def enclosure_for(users: Users, scratch: str, images: str = "", volume: VolumeMount | None = None) -> Enclosure:
@@ -99,12 +102,25 @@ def image_settings(enclosure: Enclosure, image: str) -> ImageSettings:
     homes = [one.removeprefix("HOME=") for one in settings.get("Env") or () if one.startswith("HOME=")]
     return ImageSettings(
         volumes=list(settings.get("Volumes") or ()),
-        has_stop_signal=settings.get("StopSignal", "SIGTERM") != "SIGTERM",
+        stop_signal=settings.get("StopSignal") or "",
         user=settings.get("User") or "",
         home=homes[-1] if homes else "",
         working_directory=settings.get("WorkingDir") or "/",
         command=[*(settings.get("Entrypoint") or ()), *(settings.get("Cmd") or ())],
+        variable_names=[one.partition("=")[0] for one in settings.get("Env") or ()],
     )
+
+
+def why_no_init(enclosure: Enclosure, image: str, variable_names: Sequence[str]) -> str:
+    """Why INIT cannot start the image's command; "" if it can. Raises OSError."""
+    from idunno.sandbox.containers.volume_mounts import ImageFiles  # other containers need no tarfile
+
+    for name in variable_names:
+        if not (name.isascii() and name.isidentifier()):
+            return f"{INIT[0]} would drop the variable {name[:80]}"
+    container = enclosure.podman("create", *NEVER_STARTED, "--", image).strip()
+    files = ImageFiles(enclosure.path(enclosure.podman("mount", container).strip()))
+    return "" if files.find(INIT[0]).is_file() else f"the image has no {INIT[0]}"
 
 
 def make_folders(enclosure: Enclosure, folders: Sequence[str]) -> None:

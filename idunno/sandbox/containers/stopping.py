@@ -1,55 +1,150 @@
-"""Stops a container whose first process would not notice SIGTERM.
+"""Brings a container's stop signal to its servers, and lets them finish.
 
-The kernel drops a signal for which process 1 has no handler. A plain Python server or a shell has
-none, so its stop would take the whole grace time. Each process here is a folder of /proc.
+A signal to process 1 is not enough. The kernel drops it if that has no handler, and a shell does
+not pass it on. So the topmost processes with a handler get it. Those without one follow when these
+have ended, since a server may need them, as it does `tee`. Shells then end by themselves.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import signal
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+from idunno.sandbox.containers.exit_hold import ExitHold
 from idunno.sandbox.containers.pidfds import pidfd_send_signal
 
 ENDED: Final = (FileNotFoundError, ProcessLookupError)
 """The errors from the folder of a process that has just ended."""
-_SIGTERM_BIT: Final = 1 << (signal.SIGTERM - 1)
+POLL_S: Final = 0.05
+PASSED_ON_S: Final = 5.0
+"""A server that outlives a shell with a trap gets the signal only after this long: the trap has
+probably passed it on, and a second one could interrupt the handler."""
+_is_shell: Final = re.compile(rb"([^\0]*/)?(a|ba|da|k|z)?sh\0").match
+_is_launcher: Final = re.compile(rb"([^\0]*/)?(tini(-static)?|dumb-init|catatonit|npm|uv|su|runuser)[\0 ]").match
+"""These pass a signal on to their child. If that is a shell, it would end there."""
 
 
-def terminate(first: Path) -> None:
-    """Send SIGTERM to the process, or else to its children. Without any, kill it."""
+class Process(NamedTuple):
+    """A process of the container, as it was before the stop. A handler may remove itself."""
+
+    folder: Path  # in /proc
+    command: bytes
+    children: Sequence[Process]
+    is_wrapper: bool  # a shell, or the launcher of one
+    handled: int  # the stop signal, or else SIGTERM, if it has a handler for that; 0: for neither
+    stdin: bytes  # a shell gives another one to what it starts in the background
+
+    def tree(self) -> Iterator[Process]:
+        yield self
+        for child in self.children:
+            yield from child.tree()
+
+
+def signal_number(text: str) -> int:
+    """Of "15", "TERM", "SIGTERM" or "SIGRTMIN+3". Any other text stands for SIGTERM."""
+    found = re.fullmatch(r"(?:SIG)?([A-Z]+[12]?)?([+-]?[0-9]{1,2})?", text.upper())
+    number = getattr(signal, f"SIG{found[1]}", 0) + int(found[2] or 0) if found else 0
+    return number if number in signal.valid_signals() else signal.SIGTERM
+
+
+def terminate(folder: Path, number: int = signal.SIGTERM) -> None:
+    """Stop the container whose process 1 has this folder. Call it in a thread of its own. It may
+    last as long as the container, which ends with the runner at the stop timeout."""
     with suppress(*ENDED):
-        if _notices_sigterm(first):
-            _send(first, signal.SIGTERM)
-        elif children := _children(first):
-            for child in children:
-                _send(child, signal.SIGTERM)
+        first = _read_tree(folder, _parents(folder.parent), number)
+        if first.children and (first.is_wrapper or not first.handled):
+            _stop_in_order(first, _hold_at_exit(folder))
         else:
-            _send(first, signal.SIGKILL)
+            _send(folder, first.handled or signal.SIGKILL)
 
 
-def _notices_sigterm(process: Path) -> bool:
-    if any(int(_status(process, mask), 16) & _SIGTERM_BIT for mask in ("SigCgt", "SigBlk")):
-        return True
-    waits_in = process / "wchan"  # neither mask has the signals for which tini waits
-    return waits_in.exists() and "sigtimedwait" in waits_in.read_text()
+def _stop_in_order(first: Process, is_at_exit: Callable[[], bool]) -> None:
+    passed_on_s, signaled = time.monotonic() + PASSED_ON_S, set[Path]()
+    while True:
+        living = _parents(first.folder.parent).keys() - ({first.folder} if is_at_exit() else set())
+        due = _receivers([first], living, first.stdin)
+        if not any(one.handled for one in due):
+            if first.folder not in living:
+                return
+            if not first.is_wrapper or _has_restarted(first, living):
+                _send(first.folder, signal.SIGKILL)
+                return
+        may_have_it = bool(signaled) and time.monotonic() < passed_on_s
+        for one in due:
+            if one.folder not in signaled and not (one.handled and may_have_it):
+                _send(one.folder, one.handled or signal.SIGTERM)
+                signaled.add(one.folder)
+        time.sleep(POLL_S)
 
 
-def _children(parent: Path) -> list[Path]:
-    children = []
-    for name in filter(str.isdigit, os.listdir(parent.parent)):
-        with suppress(*ENDED):
-            if _status(parent.with_name(name), "PPid") == parent.name:
-                children.append(parent.with_name(name))
-    return children
+def _receivers(tops: Sequence[Process], living: Collection[Path], stdin: bytes) -> list[Process]:
+    """Those in these trees whose turn it is. `stdin`: the container's."""
+
+    def with_handler(one: Process) -> Iterator[Process]:
+        if one.handled and one.folder in living:
+            yield one
+            if one.is_wrapper:  # its trap runs only after the command in its foreground
+                yield from _receivers([child for child in one.children if child.stdin == stdin], living, stdin)
+        elif one.is_wrapper or not one.handled:  # a server stops its own workers
+            for child in one.children:
+                yield from with_handler(child)
+
+    others = [one for top in tops for one in top.tree() if one.folder in living and not one.is_wrapper]
+    return [one for top in tops for one in with_handler(top)] or [one._replace(handled=0) for one in others]
 
 
-def _status(process: Path, field: str) -> str:
-    text = (process / "status").read_bytes().decode(errors="replace")
-    return text.partition(f"\n{field}:")[2].split()[0]
+def _has_restarted(first: Process, living: set[Path]) -> bool:
+    """Whether a shell's loop runs a program again. Other steps after a server may take their time."""
+    programs = {one.command for one in first.tree() if one.command and not one.is_wrapper}
+    return any(_read(new / "cmdline") in programs for new in living - {one.folder for one in first.tree()})
+
+
+def _hold_at_exit(first: Path) -> Callable[[], bool]:
+    try:
+        return ExitHold(first).poll
+    except PermissionError as error:
+        os.write(2, f"idunno: the container ends with its first process, even if others still run: {error}\n".encode())
+        return lambda: False
+
+
+def _parents(processes: Path) -> dict[Path, Path]:
+    """The parent of each living process."""
+    parents = {}
+    for name in filter(str.isdigit, os.listdir(processes)):
+        fields = _read(processes / name / "stat").rpartition(b")")[2].decode().split()
+        if fields and fields[0] not in "ZX":
+            parents[processes / name] = processes / fields[1]
+    return parents
+
+
+def _read_tree(folder: Path, parents: Mapping[Path, Path], number: int) -> Process:
+    children = [_read_tree(child, parents, number) for child, parent in parents.items() if parent == folder]
+    command = _read(folder / "cmdline")
+    is_shell = bool(_is_shell(command))
+    starts_shell = bool(_is_launcher(command)) and any(child.is_wrapper for child in children)
+    handled = 0 if starts_shell else _handled(folder, number, is_shell=is_shell)
+    return Process(folder, command, children, is_shell or starts_shell, handled, _read(folder / "fdinfo/0"))
+
+
+def _handled(process: Path, number: int, *, is_shell: bool) -> int:
+    if number == signal.SIGKILL or b"sigtimedwait" in _read(process / "wchan"):  # no mask has what tini waits for
+        return number
+    names = b"SigCgt" if is_shell else b"SigCgt|SigBlk"  # a shell blocks signals while it forks
+    masks = [int(mask, 16) for mask in re.findall(rb"\n(?:%b):\s(\w+)" % names, _read(process / "status"))]
+    return next((one for one in (number, signal.SIGTERM) if any(mask >> (one - 1) & 1 for mask in masks)), 0)
+
+
+def _read(file: Path) -> bytes:
+    """Empty if its process has ended."""
+    with suppress(*ENDED, PermissionError):  # the last one during an exec or exit
+        return file.read_bytes()
+    return b""
 
 
 def _send(process: Path, number: int) -> None:

@@ -6,7 +6,6 @@ It ends when the runner does, or when any of its threads fails, and the enclosur
 from __future__ import annotations
 
 import json
-import math
 import os
 import re
 import socket
@@ -53,10 +52,13 @@ class Supervisor:
         joined = [one for one in (self._enclosure.users.parent, self._network.inside) if one is not None]
         socket.send_fds(self._link, [b"\n"], joined)
         lines = self._link.makefile("rb")
-        if line := lines.readline():
-            _begin(self._run, Start(*json.loads(line)))
-        if line := lines.readline():
-            _begin(self._stop, float(line))
+        if not (line := lines.readline()):
+            return
+        start = Start(*json.loads(line))
+        _begin(self._run, start)
+        if lines.readline():
+            number = stopping.signal_number(start.stop_signal or self._image.stop_signal)
+            _begin(stopping.terminate, creation.first_process(self._enclosure), number)
         while lines.read1():
             pass
 
@@ -95,8 +97,12 @@ class Supervisor:
     def _start(self, start: Start) -> threading.Thread:
         """Returns the thread that passes on the container's output."""
         enclosure = self._enclosure
-        options = creation.run_options(enclosure, start.variables, start.command, has_ports=bool(self._plan.ports))
         self._image = creation.image_settings(enclosure, self._plan.image)
+        command = self._with_init(start) if start.has_init else start.command
+        options = creation.run_options(enclosure, start.variables, command, has_ports=bool(self._plan.ports))
+        options.append(f"--shm-size={self._plan.memory_bytes}")
+        if start.shm_bytes > self._plan.memory_bytes:
+            refusals_file.warn(self._plan.own, _less_shared_memory(start.shm_bytes, self._plan.memory_bytes))
         if self._plan.volume:
             self._create_with_volume(options, start)
         else:
@@ -115,6 +121,13 @@ class Supervisor:
             raise OSError(creation.why_not_started(self._last_output))
         return output
 
+    def _with_init(self, start: Start) -> Sequence[str]:
+        names = [*start.variables, *self._image.variable_names]
+        if why := creation.why_no_init(self._enclosure, self._plan.image, names):
+            refusals_file.warn(self._plan.own, f"`init: true` is not applied, because {why}: start the app with tini")
+            return start.command
+        return [*creation.INIT, *(start.command or self._image.command)]
+
     def _create_with_volume(self, options: list[str], start: Start) -> None:
         from idunno.sandbox.containers.volume_mounts import VolumeMounts  # other containers need no tarfile
 
@@ -132,11 +145,12 @@ class Supervisor:
             sys.stderr.buffer.flush()
             self._refusals.on_output(data)
 
-    def _stop(self, timeout_s: float) -> None:
-        if self._image.has_stop_signal:
-            self._enclosure.podman("stop", "--ignore", f"--time={math.ceil(timeout_s)}", creation.NAME)
-        else:
-            stopping.terminate(creation.first_process(self._enclosure))
+
+def _less_shared_memory(wanted_bytes: int, limit_bytes: int) -> str:
+    return (
+        f"shm_size asks for {wanted_bytes / 1e6:,.0f} MB, but /dev/shm counts as memory, of which the container may "
+        f"take {limit_bytes / 1e6:,.0f} MB: if it needs more, raise `idunno config --memory`, or model_memory in node.toml"
+    )
 
 
 def _run_relay(sockets: list[socket.socket], refusals: Refusals) -> None:

@@ -79,7 +79,7 @@ class ContainerFiles:
         self._podman, self._scratch = podman, podman.new_scratch()
         self.usage = UsageFile()
 
-    def added_to(self, plan: launcher.Plan, image: str, volume: VolumeMount | None) -> launcher.Plan:
+    def added_to(self, plan: launcher.Plan, image: str, volume: VolumeMount | None, memory_bytes: int) -> launcher.Plan:
         """The container gets the plan's ports, and the process gets the container's network."""
         from idunno.sandbox.child.container import ContainerPlan  # it needs ctypes
 
@@ -93,6 +93,7 @@ class ContainerFiles:
             self.usage.descriptor,
             MODEL_NICE,
             volume or (),
+            memory_bytes,
         )
         return plan._replace(container=container, network=True, ports=(), volume="")
 
@@ -270,6 +271,7 @@ class Sandboxes:
         listens: bool = False,
         gpu: Gpu | None = None,
         image: str = "",
+        memory_limit: int = 0,
         volume: VolumeMount | None = None,
         variables: Mapping[str, str] | None = None,
         limits: Limits | None = None,
@@ -280,7 +282,8 @@ class Sandboxes:
         `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
         node's. `read`: what else it may read. `listens`: it may listen on a Unix socket. `gpu`: the
         one that it may use. `ports`: its `network` has only these, over TCP. `image`: that of its
-        container. `forks`: the server that forks it; None: it is a new interpreter.
+        container. `memory_limit`: as in Sandbox, for the size of that one's /dev/shm. `forks`: the
+        server that forks it; None: it is a new interpreter.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = await self._folders.fixed(volume.model) if volume and not image else self._folders.new()
@@ -317,7 +320,10 @@ class Sandboxes:
         try:
             container = ContainerFiles(self.podman) if image else None
             if container is not None:
-                plan, inherited = container.added_to(plan, image, volume), (*inherited, container.usage.descriptor)
+                plan = container.added_to(
+                    plan, image, volume, min(memory_limit or limits.memory_bytes, limits.memory_bytes)
+                )
+            inherited = (*inherited, container.usage.descriptor)
             supervisor = supervise_connects() if plan.ports and self._is_confined else None
             if supervisor is not None:
                 plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())

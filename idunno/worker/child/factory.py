@@ -44,6 +44,7 @@ class ChildFactory:
                 listens=spec.listens,
                 gpu=spec.gpu,
                 image=spec.image,
+                memory_limit=spec.settings.memory_bytes,
                 volume=spec.volume,
                 network=network is not None,
                 ports=network.ports if network else (),

@@ -62,7 +62,7 @@ def _start(setup: Setup, settings: Container, container: AppContainer, loop: asy
     if FETCHED_VARIABLE in setup.variables and PORTS_VARIABLE in os.environ:  # for runner/downloads/repeats.py
         defaults[PORTS_VARIABLE] = os.environ[PORTS_VARIABLE]
     choice = _port_choice(setup, settings)
-    container.start({**defaults, **setup.variables}, settings.command, choice.expected)
+    container.start({**defaults, **setup.variables}, settings, choice.expected)
     startup = Startup(container, choice, setup.health or "/")
     is_patient = bool(own_timeout_s) or setup.has_effects  # a download uses little CPU time
     return asyncio.run_coroutine_threadsafe(startup.find_server(deadline_s, is_patient=is_patient), loop).result()

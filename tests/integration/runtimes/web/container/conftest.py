@@ -31,9 +31,9 @@ class FakeContainer:
             self.port = free.getsockname()[1]
         self.ends = queue.Queue()  # the runner's, with reason and status
 
-    def start(self, variables, command=(), own_ports=()):
+    def start(self, variables, settings, own_ports=()):
         self.variables = variables
-        self.process = subprocess.Popen([sys.executable, *command, str(self.port)], env=variables)
+        self.process = subprocess.Popen([sys.executable, *settings.command, str(self.port)], env=variables)
 
     def listening(self):
         address = "::1" if "IPV6" in self.variables else "127.0.0.1", self.port
