@@ -15,6 +15,7 @@ from idunno.models.builds.started_code import started_code
 from idunno.models.builds.versions import container_version
 from idunno.models.dockerfiles.libraries import MODULES, PROGRAMS
 from idunno.models.hosted.changed_files import is_within
+from idunno.models.hosted.companions import folder_advice, marked
 from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
 from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
@@ -121,11 +122,13 @@ def _unlisted_imports(code: Code, listed: set[str]) -> list[str]:
 
 
 def _of_files(options: ProjectOptions, code: Code, directory: str) -> Iterator[str]:
-    for path, file, obstacle in kept_paths(code, directory):
-        if is_within(path, options.config.volumes):
+    for path, file, obstacle, needs_folder in kept_paths(code, directory):
+        if is_within(marked(path) if needs_folder else path, options.config.volumes):
             continue
         lost = f"{file}: what it writes to {path} ends with its process"
-        if obstacle:
+        if needs_folder:
+            yield f"{file}: {folder_advice(path)}"
+        elif obstacle:
             yield f"{lost}, and {obstacle}: move it into a new folder, and make that a volume"
         elif path.startswith("/") and not options.container:
             yield f"{lost}: only a container can keep a path outside the project"

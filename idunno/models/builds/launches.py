@@ -81,7 +81,7 @@ class ContainerStart:
     def differences(self, supplied: Collection[str]) -> list[str]:
         """One line each. Every user can read them, so they have no values. `supplied`: the names of
         the version's variables."""
-        found = [*self._of_image(), *self._of_service(supplied), *self.settings.unreadable()]
+        found = [*self._of_image(), *self._of_service(supplied), *self.settings.differences()]
         if self._build is not None:
             found += self._build.project.warnings
         if self._build is not None and self._build.written is not None:

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S, STOP_TIMEOUT_S
 from idunno.models.starts.recipes import Recipe
 from idunno.models.starts.shell import expanded
 
@@ -41,16 +42,18 @@ class RunSettings:
         self.has_init = bool(re.fullmatch(_TRUE, valid.get("init", "")))
         self.shm_bytes = _bytes(valid.get("shm_size", ""))
 
-    def unreadable(self) -> Iterator[str]:
-        """The differences of a version that stores them."""
+    def differences(self) -> Iterator[str]:
+        """Those of a version that stores them."""
         for key in self._invalid:
             yield f"{self._source}: {key} is not applied, because it cannot be read: write {_FORMS[key][1]}"
+        if self.stop_grace_s > STOP_TIMEOUT_MAX_S:
+            yield f"{self._source}: stop_grace_period is above the longest stop timeout, {STOP_TIMEOUT_MAX_S:,} s"
 
     def unapplied(self) -> Iterator[str]:
         """The differences of a version that does not."""
-        yield from self.unreadable()
-        if self.stop_grace_s:
-            command = f"idunno config NAME --stop-timeout {self.stop_grace_s}"
+        yield from self.differences()
+        if self.stop_grace_s > STOP_TIMEOUT_S:
+            command = f"idunno config NAME --stop-timeout {min(self.stop_grace_s, STOP_TIMEOUT_MAX_S)}"
             yield f"{self._source}: stop_grace_period is not applied: set it with `{command}`"
         if self.stop_signal not in ("", "SIGTERM", "TERM", "15"):
             yield f"{self._source}: stop_signal is not applied"

@@ -35,7 +35,7 @@ _ROOT: Final = f"{HOME}/storage"
 NEVER_STARTED: Final = ("--pull=never", "--network=none", "--image-volume=ignore", "--entrypoint=none")
 """The options for a container of which only the files are read."""
 INIT: Final = ("/bin/sh", "-c", '(exec "$@"); exit', "init")
-"""A shell reaps orphans while it waits for a command. `--init` needs catatonit, which a node may lack."""
+"""A shell reaps orphans while it waits. Podman's `--init` needs catatonit, which may be missing."""
 _OPTIONS: Final = (
     f"--name={NAME}",
     "--log-driver=passthrough",

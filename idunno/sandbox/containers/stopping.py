@@ -57,14 +57,16 @@ def terminate(folder: Path, number: int = signal.SIGTERM) -> None:
     """Stop the container whose process 1 has this folder. Call it in a thread of its own. It may
     last as long as the container, which ends with the runner at the stop timeout."""
     with suppress(*ENDED):
-        first = _read_tree(folder, _parents(folder.parent), number)
+        parents = _parents(folder.parent)
+        first = _read_tree(folder, parents, number)
         if first.children and (first.is_wrapper or not first.handled):
-            _stop_in_order(first, _hold_at_exit(folder))
+            _stop_in_order(first, set(parents), _hold_at_exit(folder))
         else:
             _send(folder, first.handled or signal.SIGKILL)
 
 
-def _stop_in_order(first: Process, is_at_exit: Callable[[], bool]) -> None:
+def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], bool]) -> None:
+    """`before`: all processes of the enclosure, when the stop began."""
     passed_on_s, signaled = time.monotonic() + PASSED_ON_S, set[Path]()
     while True:
         living = _parents(first.folder.parent).keys() - ({first.folder} if is_at_exit() else set())
@@ -72,7 +74,7 @@ def _stop_in_order(first: Process, is_at_exit: Callable[[], bool]) -> None:
         if not any(one.handled for one in due):
             if first.folder not in living:
                 return
-            if not first.is_wrapper or _has_restarted(first, living):
+            if not first.is_wrapper or _has_restarted(first, living - before):
                 _send(first.folder, signal.SIGKILL)
                 return
         may_have_it = bool(signaled) and time.monotonic() < passed_on_s
@@ -99,10 +101,10 @@ def _receivers(tops: Sequence[Process], living: Collection[Path], stdin: bytes) 
     return [one for top in tops for one in with_handler(top)] or [one._replace(handled=0) for one in others]
 
 
-def _has_restarted(first: Process, living: set[Path]) -> bool:
-    """Whether a shell's loop runs a program again. Other steps after a server may take their time."""
+def _has_restarted(first: Process, new: set[Path]) -> bool:
+    """Whether a shell's loop runs a program again. Other last steps may take their time."""
     programs = {one.command for one in first.tree() if one.command and not one.is_wrapper}
-    return any(_read(new / "cmdline") in programs for new in living - {one.folder for one in first.tree()})
+    return any(_read(folder / "cmdline") in programs for folder in new)
 
 
 def _hold_at_exit(first: Path) -> Callable[[], bool]:

@@ -19,7 +19,7 @@ def project(line):
     ("line", "field", "value"),
     [
         ("stop_grace_period: 1m30s", "stop_grace_s", 90),
-        ("stop_grace_period: 0.5h200ms", "stop_grace_s", 1801),
+        ("stop_grace_period: 0.25h200ms", "stop_grace_s", 901),
         ("stop_grace_period: ${NOT_SET:-3m}", "stop_grace_s", 180),
         ("stop_signal: SIGINT", "stop_signal", "SIGINT"),
         ("init: true", "has_init", True),

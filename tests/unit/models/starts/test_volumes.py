@@ -2,7 +2,7 @@
 
 import pytest
 
-from idunno.models.hosted.changed_files import path_to_keep
+from idunno.models.hosted.changed_files import how_to_keep, path_to_keep
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.runs.remedies import options_in
 from idunno.models.runs.supplied import unsupplied
@@ -52,3 +52,15 @@ def test_the_warning_has_the_name_and_ends_with_either_spelling():
 )
 def test_a_changed_file_is_kept_by_its_folder_unless_that_has_code(file, path):
     assert path_to_keep(file, "/app", "/u/12345678", lambda folder: folder == "/app/src") == path
+
+
+@pytest.mark.parametrize(
+    "files", [["a.duckdb"], ["a.db", "a.db.wal"], ["chroma.sqlite3", "0a1b2c3d-0a1b/header.bin"]], ids=str
+)
+def test_a_database_with_files_beside_it_is_never_advised_as_a_file(files):
+    def advice(folder):
+        return how_to_keep("m", [path_to_keep(f"{folder}/{one}", "/app", "/", lambda _: False) for one in files])
+
+    assert f"such as db/{files[0]}," in advice("/app")
+    assert "idunno config" not in advice("/app")
+    assert "`idunno config m --volume data`" in advice("/app/data")
