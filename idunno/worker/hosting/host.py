@@ -300,11 +300,11 @@ class ModelHost:
     async def end_process(self, runner: Runner) -> None:
         await self._tasks.shielded(self._reap(runner, crashed=False))
 
-    async def close(self) -> None:
-        """End the model's processes and release its files. Tasks that run on it must have ended."""
+    async def close(self, *last_work: Awaitable[None]) -> None:
+        """End the model's processes and release its files. Its tasks must end with `last_work`."""
         self._step("closed")
         self._tasks.cancel()
-        await self.restarts.close()
+        await asyncio.gather(self.restarts.close(), *last_work)
         await self._queue.close()
         await self._tasks.ended()
         await self._tasks.reapers.ended()
