@@ -38,10 +38,10 @@ from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.read_rounds import ROUND_S, TRANSIENT_ERRORS, ReadRounds
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.alias_owners import check_aliases
-from idunno.coordinator.state_machine.length_limits import check_lengths
 from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.dataset_commands import CompleteSplit
+from idunno.coordinator.state_machine.schema.length_limits import check_lengths
 from idunno.coordinator.state_machine.schema.names import is_task_output
 from idunno.coordinator.state_machine.schema.results import convert
 from idunno.wire.attempts import Attempts

@@ -11,9 +11,9 @@ import json
 import os
 import posixpath
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple, TypeAlias
 
 from idunno.base.errors import Corrupt, InvalidArgument
 
@@ -26,7 +26,11 @@ NO_ID: Final = -1
 """The owner of a file that no container has written."""
 PLACES_FILE: Final = ".idunno-paths"
 """In a volume's top folder: where each of its paths is stored."""
+ENTRY_BYTES: Final = 4 * 1024
+"""The least that a file counts for, so that the size limit also bounds their number."""
 _PIECE: Final = struct.Struct(">QI")
+Count: TypeAlias = Callable[[int], None]
+"""Gets the bytes that are about to be added to a folder, and may raise."""
 
 
 class Entry(NamedTuple):
@@ -63,7 +67,7 @@ def extract(source: BinaryIO, folder: str | Path) -> list[str]:
         if entry.kind == FILE:
             path.chmod(entry.mode & 0o755 | 0o600)
             os.utime(path, ns=(entry.modified_ns, entry.modified_ns))
-        elif entry.kind == LINK and _stays_inside(entry):
+        elif entry.kind == LINK and stays_inside(entry):
             path.symlink_to(entry.target)
         elif entry.kind == LINK:
             left_out.append(entry.path)
@@ -71,7 +75,7 @@ def extract(source: BinaryIO, folder: str | Path) -> list[str]:
     return left_out
 
 
-def unpack(source: BinaryIO, top: Path) -> Iterator[Entry]:
+def unpack(source: BinaryIO, top: Path, count: Count = lambda added: None) -> Iterator[Entry]:
     """Create each entry in the empty folder, and yield it. Symbolic links, owners, modes and times
     are left to the caller. Raises Corrupt and OSError."""
     if source.read(len(MAGIC)) != MAGIC:
@@ -81,7 +85,8 @@ def unpack(source: BinaryIO, top: Path) -> Iterator[Entry]:
         entry = _parsed(line)
         if (entry.path, entry.kind) != ("", FOLDER):
             _check_path(entry.path, kinds)
-            _create(entry, top, source, kinds)
+            count(ENTRY_BYTES)
+            _create(entry, top, source, kinds, count)
             kinds[entry.path] = entry.kind
         yield entry
 
@@ -104,20 +109,21 @@ def _check_path(path: str, kinds: dict[str, str]) -> None:
         raise _damaged(f"{path[:80]!r} is no new path in one of its folders")
 
 
-def _create(entry: Entry, top: Path, source: BinaryIO, kinds: dict[str, str]) -> None:
+def _create(entry: Entry, top: Path, source: BinaryIO, kinds: dict[str, str], count: Count) -> None:
     path = top / entry.path
     if entry.kind == FOLDER:
         path.mkdir()
     elif entry.kind == FILE:
         with path.open("xb") as file:
-            _copy_pieces(source, file, entry.size)
+            _copy_pieces(source, file, entry.size, count)
     elif entry.kind == HARD_LINK and kinds.get(entry.target) == FILE:
         os.link(top / entry.target, path)
     elif entry.kind != LINK:
         raise _damaged("an entry is invalid")
 
 
-def _copy_pieces(source: BinaryIO, file: BinaryIO, size: int) -> None:
+def _copy_pieces(source: BinaryIO, file: BinaryIO, size: int, count: Count) -> None:
+    counted = ENTRY_BYTES
     while True:
         offset, length = _PIECE.unpack(_read(source, _PIECE.size))
         if length > PIECE_BYTES_MAX or offset + length > size:
@@ -125,6 +131,8 @@ def _copy_pieces(source: BinaryIO, file: BinaryIO, size: int) -> None:
         if not length:
             file.truncate(size)
             return
+        count(max(length, ENTRY_BYTES) - counted)
+        counted = 0
         file.seek(offset)
         file.write(_read(source, length))
 
@@ -135,7 +143,7 @@ def _read(source: BinaryIO, length: int) -> bytes:
     return data
 
 
-def _stays_inside(link: Entry) -> bool:
+def stays_inside(link: Entry) -> bool:
     """A `..` after a name does not count as inside, since that name may be another link."""
     target = Path(link.target)
     ups = target.parts.count("..")

@@ -46,6 +46,7 @@ from idunno.features.streams.service.handlers import StreamService
 from idunno.features.volumes.service.arrivals import Arrivals
 from idunno.features.volumes.service.handlers import VolumeService
 from idunno.features.volumes.service.moves import VolumeMoves
+from idunno.features.volumes.service.replacements import Replacements
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
@@ -353,7 +354,8 @@ class Parts:
         self.volume_moves: VolumeMoves = VolumeMoves(
             self.context, self.scheduler.leading, Arrivals(self.context, self.agent)
         )
-        VolumeService(self.context, self.volume_moves)
+        replacements = Replacements(self.context, self.volume_moves, self.agent.host, unconfined)
+        VolumeService(self.context, self.volume_moves, replacements)
         ModelSetups(self.context, self.proofs)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None

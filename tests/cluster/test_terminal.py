@@ -80,7 +80,7 @@ ANY_CLUSTER = [
     Step("config planned --unset env --unset memory", "no settings"),
     Step("volume ls", "no volumes"),
     *(fails(f"volume {name} planned", "no volume") for name in ("show", "move", "restore", "delete")),
-    fails("volume get planned saved", "no volume"),
+    *(fails(f"volume {name} planned saved", "no volume") for name in ("get", "put")),
     table("secret ls", "TOKEN"),
     Step("secret rm TOKEN", "removed"),
     fails("notify test", "no target"),

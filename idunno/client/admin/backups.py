@@ -30,6 +30,7 @@ from idunno.client.files.transfer import Progress
 from idunno.connectors.registry import scheme_of
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.coordinator.state_machine.schema.records import Block
+from idunno.features.volumes.client.notices import refresh_copies
 from idunno.wire.calls import Item, Stream
 
 if TYPE_CHECKING:
@@ -95,8 +96,8 @@ class Backups(Base):
         A local file gets the metadata and the contents of files of up to 4 KiB.
         `s3://BUCKET/PREFIX`, or a folder if `with_files` is set, gets the contents of all files
         too. Only those that it lacks are copied; `progress(done, total)` gets their bytes. With
-        a `passphrase` the backup includes the cluster's keys, encrypted. The cluster is not
-        changed. Raises PermissionDenied, InvalidArgument, NoQuorum, Unavailable, OSError.
+        a `passphrase` the backup includes the cluster's keys, encrypted. Each volume gets a fresh
+        copy first. Raises PermissionDenied, InvalidArgument, NoQuorum, Unavailable, OSError.
 
         >>> await cluster.snapshot("backup.idunno", passphrase="correct horse battery")
         >>> await cluster.snapshot("s3://backups/idunno")
@@ -110,6 +111,7 @@ class Backups(Base):
                 from idunno.client.admin.archive import open_archive
 
                 archive = await open_archive(target)
+                await refresh_copies(self)
                 with tempfile.TemporaryDirectory(prefix="idunno-") as folder:
                     return await self._back_up(archive, Path(folder, "snapshot"), passphrase, progress)
             if os.path.isdir(target):  # noqa: ASYNC240 (one stat)
@@ -118,6 +120,7 @@ class Backups(Base):
                     "`idunno snapshot FOLDER --with-files` (with_files=True)"
                 )
             with private(target) as file:
+                await refresh_copies(self)
                 return msgspec.structs.replace(await self._write_snapshot(file, passphrase), location=os.fspath(target))
         except IdunnoError as error:
             if not error.may_have_happened:

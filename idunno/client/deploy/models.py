@@ -242,6 +242,7 @@ class Models(Base):
         """
         from idunno.client.deploy.waiting import until_deployed
         from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.volumes.client.notices import explaining_files
 
         deadline = self._deadline(DEPLOY_S)
         if to is not None and to < 1:
@@ -249,7 +250,10 @@ class Models(Base):
         owner = await owner_of(self, model)
         await warn_of_changed_files(self, model, log.warning)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
-        async with reporting_setup(self.session, model, info.version, deadline, log.info, log.warning, ()):
+        async with (
+            explaining_files(self, model, info.version),
+            reporting_setup(self.session, model, info.version, deadline, log.info, log.warning, ()),
+        ):
             info = await until_deployed(self, info, deadline, None)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner))

@@ -148,6 +148,14 @@ def _move_volume(command: volumes.MoveVolume, machine: MachineState) -> Iterator
     yield _change(machine, "model.move-volume", command.model, detail)
 
 
+def _replace_files(command: volumes.ReplaceFiles, machine: MachineState) -> Iterator[RecordChange]:
+    if command.copy:
+        detail = _listed(f"from copy {command.copy}", "with its version" if command.with_rollback else "")
+        yield _change(machine, "model.restore-volume", command.model, detail)
+    else:
+        yield _change(machine, "model.put-volume", command.model)
+
+
 def _promote(command: c.Promote, machine: MachineState) -> Iterator[RecordChange]:
     if (rollout := machine.registry.rollout(command.model)) is not None:
         yield _change(machine, "model.promote", command.model, f"version {rollout.version} to {command.percent}%")
@@ -264,6 +272,8 @@ RULES: Final[dict[type[Any], Rule]] = {
     SetConfig: _set_config,
     volumes.MoveVolume: _move_volume,
     volumes.RestoreVolume: _plain("model.restore-volume", "{c.model}", "from copy {c.copy}"),
+    volumes.ReplaceFiles: _replace_files,
+    volumes.DeleteCopy: _plain("model.delete-copy", "{c.model}", "copy {c.copy}"),
     volumes.DeleteVolume: _plain("model.delete-volume", "{c.model}"),
     c.SetRule: _plain("model.set-rule", "{c.model}"),
     c.SetReference: _plain("model.set-reference", "{c.model}", "version {c.version}"),

@@ -46,7 +46,7 @@ def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
     owner, *co_owners = _owners(machine, command, actor)
     reaches_code = bool(secrets) or config.for_code != old.config.for_code
     is_by_user = reaches_code and not actor.may(Role.ADMIN)
-    overruled = [one for one in machine.registry.versions(model) if is_by_user and _is_anothers(one, actor)]
+    overruled = [one for one in machine.registry.versions(model) if is_by_user and is_anothers(one, actor)]
 
     trust.check_user(machine, actor.name)
     _check_hosts(machine, old, config, actor)
@@ -103,7 +103,7 @@ def _owners(machine: MachineState, command: SetConfig, actor: Actor) -> tuple[st
     return owners
 
 
-def _is_anothers(record: ModelRecord, actor: Actor) -> bool:
+def is_anothers(record: ModelRecord, actor: Actor) -> bool:
     """Whether the version has something of its deployer that the actor's variables could misuse."""
     if record.needs.gpu:
         return True

@@ -36,14 +36,15 @@ from idunno.coordinator.state_machine import (
     roster_changes,
     trust,
     volume_changes,
+    volume_replacements,
 )
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.length_limits import check_lengths
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.configs import ConfigTable
+from idunno.coordinator.state_machine.schema.length_limits import check_lengths
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
 from idunno.coordinator.state_machine.schema.volumes import VolumeTable
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
@@ -242,6 +243,7 @@ _APPLY: Final[Handlers] = {
     **hand_over.HANDLERS,
     **config_changes.HANDLERS,
     **volume_changes.HANDLERS,
+    **volume_replacements.HANDLERS,
     **trust.HANDLERS,
     **audit_rules.HANDLERS,
 }

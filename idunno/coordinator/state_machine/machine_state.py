@@ -151,6 +151,11 @@ class MachineState:
         volume = self.volumes.find(model)
         return volume.holder if volume is not None and self.configs.of(model).volumes else None
 
+    def stored_size(self, name: str) -> int:
+        """0 if the file is gone."""
+        current = self.namespace.find(name)
+        return 0 if current is None else current.size
+
     def is_lost(self, volume: VolumeRecord) -> bool:
         """Whether its holder is no member any more."""
         return volume.holder is not None and self.roster.find(volume.holder) is None

@@ -246,6 +246,8 @@ def _check_system_name(name: str, actor: Actor, machine: ClusterStateMachine) ->
         )
     if model is not None:
         _check_shared(MODEL, model, actor, machine, "choose another name")
+    if (volume := machine.volumes.find(model or "")) is not None and volume.needs_file(name):
+        raise Conflict(f"{name} is being unpacked: see `idunno volume show {model}`")
     for kept in machine.registry.versions(model) if model is not None else ():
         if any(file.name == name for file in kept.files):
             raise Conflict(
@@ -267,6 +269,8 @@ def _check_model(
     | SetConfig
     | volumes.MoveVolume
     | volumes.RestoreVolume
+    | volumes.ReplaceFiles
+    | volumes.DeleteCopy
     | volumes.DeleteVolume,
     actor: Actor,
     machine: ClusterStateMachine,
@@ -424,6 +428,9 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     volumes.ReportVolume: (Role.NODE, None),
     volumes.AnswerMove: (Role.NODE, None),
     volumes.ReleaseVolume: (Role.NODE, None),
+    volumes.EndReplacement: (Role.NODE, None),
+    volumes.ReplaceFiles: (Role.USER, _check_model),
+    volumes.DeleteCopy: (Role.USER, _check_model),
     volumes.MoveVolume: (Role.USER, _check_model),
     volumes.RestoreVolume: (Role.USER, _check_model),
     volumes.DeleteVolume: (Role.USER, _check_model),

@@ -15,6 +15,7 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema import kept_copies
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.names import volume_directory
@@ -22,7 +23,7 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
 from idunno.models.hosted.replication import WorkerCounts
-from idunno.models.hosted.volumes import check_one_process
+from idunno.models.hosted.volumes import HISTORY_SINCE, check_one_process
 
 NAMES_SLICE: Final = 1_000
 
@@ -105,7 +106,7 @@ def _start_again(machine: MachineState, model: str) -> None:
     machine.emit(e.ModelChanged(model))
 
 
-def _current(machine: MachineState, command: v.InEpoch) -> VolumeRecord:
+def current(machine: MachineState, command: v.InEpoch) -> VolumeRecord:
     """Raises Conflict."""
     volume = machine.volumes.find(command.model)
     if volume is None or (volume.id, volume.epoch) != (command.id, command.epoch):
@@ -113,7 +114,7 @@ def _current(machine: MachineState, command: v.InEpoch) -> VolumeRecord:
     return volume
 
 
-def _store(machine: MachineState, volume: VolumeRecord) -> Done:
+def store(machine: MachineState, volume: VolumeRecord) -> Done:
     done = Done(changed=volume != machine.volumes.find(volume.model))
     machine.volumes.put(volume)
     return machine.emit_if(done, e.ModelChanged(volume.model))
@@ -122,47 +123,51 @@ def _store(machine: MachineState, volume: VolumeRecord) -> Done:
 # -- the holder's reports --------------------------------------------------------------------------
 
 
-def _held(machine: MachineState, command: v.InEpoch, caller: Caller) -> VolumeRecord:
+def held(machine: MachineState, command: v.InEpoch, caller: Caller) -> VolumeRecord:
     """Raises Conflict."""
-    volume = _current(machine, command)
+    volume = current(machine, command)
     if volume.holder != caller.actor.name or machine.is_lost(volume):
         raise Conflict(f"this node does not hold the volume of {volume.model}: see `idunno volume ls`")
     return volume
 
 
 def _open(machine: MachineState, command: v.OpenVolume, caller: Caller) -> Done:
-    return _store(machine, replace(_held(machine, command, caller), is_open=True))
+    return store(machine, replace(held(machine, command, caller), is_open=True))
 
 
 def _report(machine: MachineState, command: v.ReportVolume, caller: Caller) -> Done:
     error = command.error[:ERROR_MAX]
     volume = replace(
-        _held(machine, command, caller), error=error, is_full=command.is_full, is_missing=command.is_missing
+        held(machine, command, caller), error=error, is_full=command.is_full, is_missing=command.is_missing
     )
     if volume.must_release and (error or volume.is_missing):
         volume = _called_off(volume, f"{volume.holder_name} cannot copy it: {error or 'its folder is missing'}")
-    return _store(machine, volume)
+    return store(machine, volume)
 
 
 def _record_copy(machine: MachineState, command: v.RecordCopy, caller: Caller) -> Done:
-    return _store(machine, _add_copy(machine, _held(machine, command, caller), command.copy))
+    return store(machine, _add_copy(machine, held(machine, command, caller), command.copy))
 
 
 def _add_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> VolumeRecord:
-    """Returns the volume with the copy, and removes the files that no kept copy needs."""
     if copy in volume.copies:
         return volume
     _check_copy(machine, volume, copy)
-    copies = _kept((copy, *volume.copies))
+    copies = (copy, *volume.copies)
+    if machine.roster.machine_version < HISTORY_SINCE:
+        copies = kept_copies.kept_in_version_9(copies)
+    else:
+        limit = kept_copies.space_limit(machine.configs.of(volume.model).volume_limit)
+        pinned = volume.replacement.copy if volume.replacement else 0
+        copies = kept_copies.kept(copies, machine.now_ms, limit, machine.stored_size, pinned)
+    return replace(_with_copies(machine, volume, copies), source=copy.number)
+
+
+def _with_copies(machine: MachineState, volume: VolumeRecord, copies: tuple[VolumeCopy, ...]) -> VolumeRecord:
+    """Also removes the files that only its other copies needed."""
     kept = {name for one in copies for name in one.files}
     machine.remove_files([name for one in volume.copies for name in one.files if name not in kept])
-    return replace(volume, copies=copies, source=copy.number)
-
-
-def _kept(copies: tuple[VolumeCopy, ...]) -> tuple[VolumeCopy, ...]:
-    newest = copies[: v.COPIES_KEPT]
-    before_rollout = next((one for one in copies if one.precedes_rollout), None)
-    return newest if before_rollout is None or before_rollout in newest else (*newest[:-1], before_rollout)
+    return replace(volume, copies=copies)
 
 
 def _check_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> None:
@@ -187,21 +192,22 @@ def check_removal(machine: MachineState, node: NodeId) -> None:
 
 
 def _move(machine: MachineState, command: v.MoveVolume, caller: Caller) -> Done:
-    volume, target = _current(machine, command), machine.roster.node(command.node).node
+    volume, target = current(machine, command), machine.roster.node(command.node).node
     if target == volume.target:
         return Done(changed=False)
     if target == volume.holder:
-        return _store(machine, _called_off(volume, ""))
+        return store(machine, _called_off(volume, ""))
+    check_no_replacement(volume)
     if not volume.is_open:  # nothing was written in this epoch
         return _change_holder(machine, volume, target, volume.source)
-    return _store(machine, replace(volume, target=target, must_release=False, move_error=""))
+    return store(machine, replace(volume, target=target, must_release=False, move_error=""))
 
 
 def _answer_move(machine: MachineState, command: v.AnswerMove, caller: Caller) -> Done:
-    volume = _current(machine, command)
+    volume = current(machine, command)
     if volume.target != command.node:
         return Done(changed=False)
-    return _store(machine, _called_off(volume, command.error) if command.error else replace(volume, must_release=True))
+    return store(machine, _called_off(volume, command.error) if command.error else replace(volume, must_release=True))
 
 
 def _called_off(volume: VolumeRecord, why: str) -> VolumeRecord:
@@ -209,7 +215,7 @@ def _called_off(volume: VolumeRecord, why: str) -> VolumeRecord:
 
 
 def _release(machine: MachineState, command: v.ReleaseVolume, caller: Caller) -> Done:
-    volume = _held(machine, command, caller)
+    volume = held(machine, command, caller)
     if not volume.must_release:
         raise Conflict(f"the move of the volume of {volume.model} was called off: see `idunno volume ls`")
     if command.copy is not None:
@@ -218,6 +224,13 @@ def _release(machine: MachineState, command: v.ReleaseVolume, caller: Caller) ->
 
 
 # -- restoring and deleting ------------------------------------------------------------------------
+
+
+def check_no_replacement(volume: VolumeRecord) -> None:
+    """Raises Conflict."""
+    if volume.open_replacement is not None:
+        model = volume.model
+        raise Conflict(f"the files of {model} are being replaced: wait for that; see `idunno volume show {model}`")
 
 
 def check_restore(machine: MachineState, volume: VolumeRecord, number: int) -> VolumeCopy:
@@ -243,10 +256,24 @@ def kept_copy(volume: VolumeRecord, number: int) -> VolumeCopy:
 
 def _restore(machine: MachineState, command: v.RestoreVolume, caller: Caller) -> Done:
     def restore() -> Done:
-        volume = _current(machine, command)
+        volume = current(machine, command)
         return _change_holder(machine, volume, None, check_restore(machine, volume, command.copy).number)
 
     return machine.once(command, command.model, caller, restore)
+
+
+def _delete_copy(machine: MachineState, command: v.DeleteCopy, caller: Caller) -> Done:
+    def delete() -> Done:
+        volume = machine.volumes.get(command.model)
+        copy = kept_copy(volume, command.copy)
+        check_no_replacement(volume)
+        if copy.number in (volume.source, volume.newest_copy):
+            raise Conflict(
+                f"{volume.model} needs copy {copy.number} if its holder is lost: delete it once there is a newer one"
+            )
+        return store(machine, _with_copies(machine, volume, tuple(one for one in volume.copies if one is not copy)))
+
+    return machine.once(command, command.model, caller, delete)
 
 
 def _delete(machine: MachineState, command: v.DeleteVolume, caller: Caller) -> Done:
@@ -275,5 +302,6 @@ HANDLERS: Final[Handlers] = {
     v.AnswerMove: _answer_move,
     v.ReleaseVolume: _release,
     v.RestoreVolume: _restore,
+    v.DeleteCopy: _delete_copy,
     v.DeleteVolume: _delete,
 }

@@ -10,6 +10,9 @@ from idunno.base.structs import AsDataclass
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty, Method, Role
 
+HELD_STATES: Final = ("ready", "moving", "restoring")
+"""Those of a volume whose holder is running, and has the files."""
+
 
 class VolumeCopyInfo(msgspec.Struct, AsDataclass, frozen=True):
     """The files of a volume at one moment, in the file store."""
@@ -19,6 +22,9 @@ class VolumeCopyInfo(msgspec.Struct, AsDataclass, frozen=True):
     age_s: float
     size: int  # the bytes of its files
     precedes_rollout: bool = False
+    precedes_restore: bool = False  # or an upload
+    version: int = 0  # of the model at that moment; 0: not known
+    consistency: str = ""  # clean | busy (during a request) | killed (after a kill or crash); "": not known
 
 
 class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
@@ -26,13 +32,15 @@ class VolumeInfo(msgspec.Struct, AsDataclass, frozen=True):
 
     model: str
     paths: list[str]  # empty: they were unset, and the files are kept
-    state: str  # starting | ready | moving | away (its node is down) | lost (it needs a restore)
+    state: str  # starting | ready | moving | restoring | away (its node is down) | lost (it needs a restore)
     node: str  # the worker that holds it; "": none yet
-    epoch: int  # it grows with each move and restore
+    epoch: int  # it grows with each move, and each restore after a loss
     limit: int  # bytes
     copies: list[VolumeCopyInfo]  # the newest first
     size: int | None = None  # bytes; None: not known
     reason: str = ""  # what is wrong, or where it moves
+    copies_size: int = 0  # the bytes of all copies, which share their equal parts
+    copies_limit: int = 0  # bytes; three copies stay in any case
 
 
 class ListVolumes(msgspec.Struct, frozen=True):
@@ -69,6 +77,24 @@ class Restore(msgspec.Struct, frozen=True):
     copy: int = 0  # 0: the last one
     dry_run: bool = False
     wait_s: float = 600.0  # as in Move
+    overwrite: bool = False  # else a living holder refuses
+    rollback: bool = False
+
+
+class Layout(msgspec.Struct, frozen=True):
+    places: list[str]  # of the volume's paths, as in the folder of `volume get`
+
+
+class Put(msgspec.Struct, frozen=True):
+    model: str
+    request: str  # it also names the upload
+    wait_s: float = 600.0  # as in Move
+
+
+class DeleteCopy(msgspec.Struct, frozen=True):
+    model: str
+    request: str
+    copy: int
 
 
 class Delete(msgspec.Struct, frozen=True):
@@ -81,6 +107,9 @@ GET_VOLUME: Final = Method("volume.get", ByModel, VolumeInfo, Role.USER)
 GET_COPY: Final = Method("volume.copy", ByCopy, StoredCopy, Role.USER)
 MOVE_VOLUME: Final = Method("volume.move", Move, VolumeInfo, Role.USER, known_by="request")
 RESTORE_VOLUME: Final = Method("volume.restore", Restore, VolumeCopyInfo, Role.USER, known_by="request")
+PLAN_PUT: Final = Method("volume.plan-put", ByModel, Layout, Role.USER)
+PUT_VOLUME: Final = Method("volume.put", Put, Empty, Role.USER, known_by="request")
+DELETE_COPY: Final = Method("volume.delete-copy", DeleteCopy, Empty, Role.USER, known_by="request")
 DELETE_VOLUME: Final = Method("volume.delete", Delete, Empty, Role.USER, known_by="request")
 
 # -- between nodes ---------------------------------------------------------------------------------
@@ -92,4 +121,9 @@ class Usage(msgspec.Struct, frozen=True):
 
 HOLDER_COPY: Final = Method("volume.holder-copy", ByModel, Empty, Role.NODE, provisional=True)
 """Returns once the log has a copy with all that was written before the call."""
+HOLDER_LAYOUT: Final = Method("volume.holder-layout", ByModel, Layout, Role.NODE, provisional=True)
+HOLDER_CONFINED: Final = Method("volume.holder-confined", Empty, Empty, Role.NODE, provisional=True)
+"""Raises PermissionDenied if the node has no sandbox."""
+HOLDER_STARTED: Final = Method("volume.holder-started", ByModel, Empty, Role.NODE, provisional=True)
+"""Returns once the serving version has a process. Raises ModelFailed."""
 HOLDER_USAGE: Final = Method("volume.holder-usage", ByModel, Usage, Role.NODE, provisional=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,10 +12,14 @@ from idunno.base.text import escaped
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, MODEL, NODE, Count, Section, group
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
+from idunno.features.volumes.core.words import FLAWS, age, in_words
 from idunno.models.hosted.sizes import exact_size
 
 if TYPE_CHECKING:
     from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
+
+
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation. A script needs this.")
 
 
 @group("volume", section=Section.MODELS, brief="files that last", example="idunno volume ls")
@@ -44,8 +49,22 @@ def show(name: str) -> None:
 def get(name: str, folder: Path, copy: int | None) -> None:
     """Save the files of the volume of NAME in FOLDER, which must be new or empty."""
     saved = work(lambda cluster: cluster.get_volume(name, folder, copy=copy or 0))
-    what = _in_words(saved) if copy else "the present files"
+    what = in_words(saved) if copy else "the present files"
     result(saved, f"saved {what} in {folder}: {render.size(saved.size)}")
+
+
+@volume.command("put", example="idunno volume put notes saved")
+@click.argument("name", type=MODEL)
+@click.argument("folder", type=LOCAL)
+@yes_option
+def put(name: str, folder: Path, yes: bool) -> None:
+    """Replace all files of the volume of NAME with FOLDER, as `volume get` writes it. The app
+    restarts, and its present files are kept as a copy."""
+    confirm = partial(_confirm, f"replace all files of {name} with those in {folder}", yes=yes)
+    work(lambda cluster: cluster.put_volume(name, folder, confirm=confirm))
+    info = work(lambda cluster: cluster.volume(name))
+    result(info, f"the volume of {name} has the files of {folder}")
+    _show_undo(info)
 
 
 @volume.command("move", example="idunno volume move notes n2")
@@ -58,29 +77,50 @@ def move(name: str, node: str | None) -> None:
     result(info, f"the volume of {name} is on {info.node}")
 
 
-@volume.command("restore", example="idunno volume restore notes")
+@volume.command("restore", example="idunno volume restore notes --copy 4")
 @click.argument("name", type=MODEL)
-@click.option("--copy", type=Count(min=1), metavar="N", help="The copy to start from. [default: the last one]")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def restore(name: str, copy: int | None, yes: bool) -> None:
-    """Start NAME from a copy of its lost volume, after `idunno remove` of its node. Later writes
-    are lost. On a terminal, this asks first."""
-    planned = work(lambda cluster: cluster.restore_volume(name, copy=copy or 0, dry_run=True))
-    note(f"{name} starts from {_in_words(planned)}; whatever it wrote after that is lost")
-    if can_ask() and not yes:
-        agree(f"Restore the volume of {name}?")
-    note("this waits up to 35 s, until a removed node can no longer run the app")
-    restored = work(lambda cluster: cluster.restore_volume(name, copy=planned.number))
-    result(restored, f"the volume of {name} is restored from {_in_words(restored)}")
+@click.option("--copy", type=Count(min=1), metavar="N", help="The copy. [default for a lost volume: the last one]")
+@click.option("--rollback", is_flag=True, help="Also go back to the version that served at that copy.")
+@yes_option
+def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
+    """Restart NAME with the files of a copy. Its present files are kept as another copy.
+
+    If its machine is lost, run `idunno remove` first. Writes after the copy are then lost.
+    """
+    from idunno.features.volumes.api import HELD_STATES
+    from idunno.features.volumes.client.notices import warn_if_marked
+
+    is_held = work(lambda cluster: cluster.volume(name)).state in HELD_STATES
+    options = {"overwrite": is_held, "rollback": rollback}
+    planned = work(lambda cluster: cluster.restore_volume(name, copy=copy or 0, dry_run=True, **options))
+    work(lambda cluster: warn_if_marked(cluster, name, planned))
+    if is_held:
+        _note_version(name, planned, rollback=rollback)
+        _confirm(f"replace all files of {name} with {in_words(planned)}", yes=yes)
+    else:
+        note(f"{name} starts from {in_words(planned)}; whatever it wrote after that is lost")
+        if can_ask() and not yes:
+            agree(f"Restore the volume of {name}?")
+        note("this waits up to 35 s, until a removed node can no longer run the app")
+    restored = work(lambda cluster: cluster.restore_volume(name, copy=planned.number, **options))
+    result(restored, f"the volume of {name} is restored from {in_words(restored)}")
+    if is_held:
+        _show_undo(work(lambda cluster: cluster.volume(name)))
 
 
 @volume.command("delete", example="idunno volume delete notes")
 @click.argument("name", type=MODEL)
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation. A script needs this.")
-def delete(name: str, yes: bool) -> None:
+@click.option("--copy", type=Count(min=1), metavar="N", help="Delete only this copy.")
+@yes_option
+def delete(name: str, copy: int | None, yes: bool) -> None:
     """Permanently delete the files and copies of the volume of NAME. If its paths are still set,
     the app restarts with a new volume."""
     info = work(lambda cluster: cluster.volume(name))
+    if copy is not None:
+        _confirm(f"permanently delete copy {copy} of {name}", yes=yes)
+        work(lambda cluster: cluster.delete_volume_copy(name, copy))
+        result(work(lambda cluster: cluster.volume(name)), f"copy {copy} of {name} is deleted")
+        return
     if not yes:
         if not can_ask():
             raise usage(f"this permanently deletes the files of {name}: confirm it with --yes")
@@ -90,11 +130,34 @@ def delete(name: str, yes: bool) -> None:
     result(info, f"the volume of {name} is deleted" + ("; the app restarts with a new one" if info.paths else ""))
 
 
+def _confirm(action: str, *, yes: bool) -> None:
+    if yes:
+        return
+    if not can_ask():
+        raise usage(f"this would {action}: confirm it with --yes")
+    agree(f"{action[0].upper()}{action[1:]}?")
+
+
+def _note_version(name: str, copy: VolumeCopyInfo, *, rollback: bool) -> None:
+    serving = work(lambda cluster: cluster.model(name)).version
+    if rollback:
+        note(f"version {copy.version} will serve")
+    elif copy.version not in (0, serving):
+        note(
+            f"version {serving} will start with these files of version {copy.version}; --rollback also goes back to that"
+        )
+
+
+def _show_undo(info: VolumeInfo) -> None:
+    if before := next((one for one in info.copies if one.precedes_restore), None):
+        note(f"to get its earlier files back: `idunno volume restore {info.model} --copy {before.number}`")
+
+
 def _show_all(volumes: list[VolumeInfo]) -> None:
     if not volumes:
         click.echo("there are no volumes: `idunno config NAME --volume PATH` gives an app one")
         return
-    last_copy = ("last copy", lambda one: f"{_age(one.copies[0])} ago" if one.copies else "none")
+    last_copy = ("last copy", lambda one: f"{age(one.copies[0])} ago" if one.copies else "none")
     render.table_of(volumes, "model", "state", "node", "paths", last_copy, "reason", reason="reason")
 
 
@@ -104,21 +167,23 @@ def _show(info: VolumeInfo) -> None:
     click.echo(f"node   {info.node or 'none yet'}")
     click.echo(f"state  {info.state}" + (info.reason and f": {escaped(info.reason)}"))
     click.echo(f"size   {size}, of at most {exact_size(info.limit)}")
+    if info.copies_size:
+        click.echo(f"copies {render.size(info.copies_size)} together, of at most {exact_size(info.copies_limit)}")
     for copy in info.copies:
-        click.echo(f"{_in_words(copy)}: {render.size(copy.size)}" + ", before a rollout" * copy.precedes_rollout)
+        click.echo(f"{in_words(copy)}: {', '.join(_facts(copy))}")
     if not info.copies:
         click.echo("it has no copy yet")
 
 
-def _in_words(copy: VolumeCopyInfo) -> str:
-    return f"copy {copy.number} of {copy.time} ({_age(copy)} old)"
-
-
-def _age(copy: VolumeCopyInfo) -> str:
-    for unit, seconds in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if copy.age_s >= 2 * seconds:
-            return render.counted(round(copy.age_s / seconds), unit)
-    return render.counted(round(copy.age_s), "second")
+def _facts(copy: VolumeCopyInfo) -> list[str]:
+    facts = (
+        render.size(copy.size),
+        f"version {copy.version}" if copy.version else "",
+        "before a rollout" if copy.precedes_rollout else "",
+        "before a restore or put" if copy.precedes_restore else "",
+        FLAWS.get(copy.consistency, copy.consistency),
+    )
+    return [fact for fact in facts if fact]
 
 
 COMMANDS = (volume,)

@@ -12,6 +12,14 @@ from idunno.models.hosted.replication import WorkerCounts
 
 VOLUMES_SINCE: Final = 9
 """The state machine version that brought them."""
+HISTORY_SINCE: Final = 10
+"""The one that brought more copies, their marks, and restores on a living holder."""
+CLEAN: Final = "clean"
+"""The consistency of a copy that was made between requests, or after an orderly stop."""
+BUSY: Final = "busy"
+"""A request was still open."""
+KILLED: Final = "killed"
+"""It is the first one after a kill or a crash."""
 SIZE_DEFAULT: Final = 10 * 10**9
 SIZE_MIN: Final = 10**6
 """So that a number without its unit is refused."""

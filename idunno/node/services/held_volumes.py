@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Final
 from idunno.base.errors import ModelFailed
 from idunno.base.ids import Index
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
-from idunno.features.volumes.api import HOLDER_COPY, HOLDER_USAGE, Usage
+from idunno.features.volumes.api import HOLDER_COPY, HOLDER_LAYOUT, HOLDER_USAGE, Layout, Usage
+from idunno.features.volumes.path_changes import PATH_BASE, PathBase
 from idunno.node.system.context import NodeContext
-from idunno.sandbox.volumes.layout import VOLUMES
+from idunno.sandbox.volumes.layout import FIXED_PATHS, VOLUMES
 from idunno.scheduler.api.calls import ByModel
 from idunno.scheduler.state.unconfined import runs_code
 from idunno.wire.calls import Call, Empty
@@ -39,7 +40,9 @@ class HeldVolumes(VolumeAccess):
         self._is_running = False
         node.applier.subscribe(self._follow, ModelChanged)
         node.server.register(HOLDER_COPY, self._copy)
+        node.server.register(HOLDER_LAYOUT, self._layout)
         node.server.register(HOLDER_USAGE, self._usage)
+        node.server.register(PATH_BASE, self._path_base)
 
     def open(self) -> None:
         self._is_running = True
@@ -113,6 +116,15 @@ class HeldVolumes(VolumeAccess):
     async def _copy(self, call: Call[ByModel]) -> Empty:
         await self._get(call.request.model).copy_now()
         return Empty()
+
+    async def _layout(self, call: Call[ByModel]) -> Layout:
+        return Layout(await self._get(call.request.model).places())
+
+    async def _path_base(self, call: Call[ByModel]) -> PathBase:
+        volume = self._find(call.request.model)
+        if volume is None or not await volume.holding.folder.exists():
+            return PathBase(str(self._folder))
+        return PathBase(str(self._folder), has_epoch=not await volume.holding.folder.has_mark(FIXED_PATHS))
 
     async def _usage(self, call: Call[ByModel]) -> Usage:
         return Usage(await self._get(call.request.model).size())

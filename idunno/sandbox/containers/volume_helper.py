@@ -23,7 +23,7 @@ from idunno.ipc.parent import die_with
 from idunno.sandbox.containers.commands import remove_folder
 from idunno.sandbox.containers.pidfds import pidfd_open, pidfd_send_signal
 from idunno.sandbox.containers.users import new_users
-from idunno.sandbox.volumes import owners, packing, parts, trees
+from idunno.sandbox.volumes import incoming, owners, packing, parts, places, trees
 from idunno.sandbox.volumes.layout import FILES, MIRROR
 from idunno.sandbox.volumes.mirror import Mirror
 
@@ -83,14 +83,24 @@ class Jobs:
         """The copy follows the request."""
         packing.unpack(sys.stdin.buffer, self._files, self._root_id)
 
+    def unpack_incoming(self, limit: int) -> None:
+        """As `unpack`, beside the present files."""
+        incoming.unpack(sys.stdin.buffer, self._folder, self._root_id, limit, MIRROR_RESERVE_BYTES)
+
+    def places(self, paths: list[str]) -> list[str]:
+        return places.stored_at(self._files, paths)
+
     def take_back(self) -> None:
+        self.remove_leftovers()  # no later helper has the rights
         owners.take_back(self._files)
 
     def remove(self) -> None:
-        """`rm` cannot enter a folder without permissions, which the walk adds."""
-        with suppress(OSError):
-            self.measure()
-        remove_folder(str(self._files))
+        self.remove_leftovers()
+        _remove(self._files)
+
+    def remove_leftovers(self) -> None:
+        for folder in incoming.leftovers(self._folder):
+            _remove(folder)
 
     def watch(self, runner: int, deadline_s: float) -> None:
         """Respond with the size again and again. Kill the runner when the lease ends, which a
@@ -129,6 +139,13 @@ class Jobs:
 
     def _free_bytes(self) -> int:
         return shutil.disk_usage(self._folder).free
+
+
+def _remove(folder: Path) -> None:
+    """`rm` cannot enter a folder without permissions, which the walk adds."""
+    with suppress(OSError):
+        trees.stored_bytes(folder)
+    remove_folder(str(folder))
 
 
 def _respond(result: object) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from idunno.formats import volume_copies
-from idunno.formats.volume_copies import FILE, FOLDER, HARD_LINK, LINK, NO_ID, Entry
+from idunno.formats.volume_copies import FILE, FOLDER, HARD_LINK, LINK, NO_ID, Count, Entry
 from idunno.sandbox.volumes import trees
 from idunno.sandbox.volumes.owners import in_container, usable_mode
 from idunno.sandbox.volumes.parts import Content
@@ -41,10 +41,10 @@ def content(top: Path, root_id: int | None) -> Content:
         yield entry, trees.pieces_of(found) if entry.kind == FILE else ()
 
 
-def unpack(source: BinaryIO, top: Path, root_id: int | None) -> None:
+def unpack(source: BinaryIO, top: Path, root_id: int | None, count: Count = lambda added: None) -> None:
     """Create the folder from a copy, and sync it. Raises Corrupt and OSError."""
     top.mkdir()
-    for entry in volume_copies.unpack(source, top):
+    for entry in volume_copies.unpack(source, top, count):
         path, mode = top / entry.path, entry.mode & ~stat.S_ISUID
         if entry.kind == LINK:
             path.symlink_to(entry.target)

@@ -18,6 +18,8 @@ from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 from idunno.formats.volume_copies import PLACES_FILE
+from idunno.models.hosted.companions import folder_advice, has_companions, is_duckdb_file
+from idunno.models.hosted.downloads import is_download
 from idunno.sandbox.volumes import trees
 
 RECORD_BYTES_MAX: Final = 1024 * 1024
@@ -63,15 +65,20 @@ class Places:
         name = known or _default_place(spellings[0] if spellings else own)
         place = self._with_parents(name)
         is_file = _is_file(path, place, original)
-        if not known and not place.is_file():
+        fingerprint = self._fingerprint(original)
+        # A start that failed for lack of its downloads has not used up the first fill.
+        is_unused = bool(fingerprint) and self._originals.get(name) == "" and not _has_files(place)
+        if is_unused or (not known and not place.is_file()):
             for ending in (*SQLITE_JOURNALS, "") if is_file else ("",):
                 self._fill(Path(f"{original}{ending}"), Path(f"{place}{ending}"))
         if not is_file:
             self._make_folder(place)
-        fingerprint = self._fingerprint(original)
-        if fingerprint and self._originals.get(name, fingerprint) != fingerprint:
+        elif has_companions(own) or is_duckdb_file(str(place)):
+            self._warn(folder_advice(own))
+        if fingerprint and self._originals.get(name, fingerprint) != fingerprint and not is_unused:
+            added = ", with the downloads that it lacked" if self._add_downloads(original, place) else ""
             self._warn(
-                f"this version brings a changed {own}, but the app sees that of its volume: "
+                f"this version brings a changed {own}, but the app sees that of its volume{added}: "
                 "keep the files that a deploy should change outside the volume's paths"
             )
         self._record(dict.fromkeys([*spellings, own], name) | self._known, self._originals | {name: fingerprint})
@@ -117,6 +124,22 @@ class Places:
                 unfinished.rename(place)
                 trees.sync(place.parent)
 
+    def _add_downloads(self, original: Path, place: Path) -> bool:
+        """Add the weights and caches that it lacks, since the app cannot download them. Returns
+        whether there were any."""
+        if _is_real_folder(place) and self._is_folder(original):
+            added = [self._add_downloads(original / name, place / name) for name in os.listdir(original)]
+            return any(added)
+        if os.path.lexists(place) or not self._has_download(original, str(place.relative_to(self._top))):
+            return False
+        self._fill(original, place)
+        return True
+
+    def _has_download(self, original: Path, name: str) -> bool:
+        if self._is_folder(original):
+            return any(self._has_download(one, f"{name}/{one.name}") for one in original.iterdir())
+        return is_download(name)
+
     def _copy(self, original: Path, target: Path) -> bool:
         """Returns False for a pipe, socket or device, which is left out."""
         status = self._status(original)
@@ -159,6 +182,17 @@ class Places:
             trees.write_atomically(self._top / PLACES_FILE, json.dumps([known, originals]))
 
 
+def stored_at(top: Path, paths: Sequence[str]) -> list[str]:
+    """Where the volume has these paths, or will have them. This changes nothing."""
+    known, _ = _read(top / PLACES_FILE)
+    return [known.get(path) or _default_place(path) for path in map(posixpath.normpath, paths)]
+
+
+def copy_record(source: Path, target: Path) -> None:
+    """Give the top folder of other files the places of a volume."""
+    trees.write_atomically(target / PLACES_FILE, json.dumps(_read(source / PLACES_FILE)))
+
+
 def code_refusal(path: str) -> OSError:
     return OSError(
         f"the volume path {path} has the app's own code, which no deploy could change any more: "
@@ -171,6 +205,10 @@ def remove(path: Path) -> None:
         shutil.rmtree(path)
     else:
         path.unlink(missing_ok=True)
+
+
+def _has_files(place: Path) -> bool:
+    return place.is_file() or any(files for _, _, files in os.walk(place))
 
 
 def _is_real_folder(path: Path) -> bool:

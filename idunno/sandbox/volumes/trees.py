@@ -10,10 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from idunno.formats.volume_copies import PIECE_BYTES_MAX
+from idunno.formats.volume_copies import ENTRY_BYTES, PIECE_BYTES_MAX
 
-ENTRY_BYTES: Final = 4 * 1024
-"""The least that a file counts for, so that the size limit also bounds their number."""
 DEPTH_MAX: Final = 200
 PATH_BYTES_MAX: Final = 3_000
 """A copy must fit below another folder, and Linux allows 4,096."""

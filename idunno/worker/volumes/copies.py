@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from idunno.base.disk import Buffer
-from idunno.base.errors import DiskFailed
+from idunno.base.errors import DiskFailed, IdunnoError
 from idunno.coordinator.state_machine.schema.names import volume_directory
-from idunno.coordinator.state_machine.schema.volumes import RecordCopy, ReleaseVolume, VolumeCopy
+from idunno.coordinator.state_machine.schema.volumes import RecordCopy, ReleaseVolume, VolumeCopy, VolumeRecord
+from idunno.models.hosted.volumes import BUSY, CLEAN, HISTORY_SINCE, KILLED
 from idunno.sandbox.host import folders
 from idunno.sandbox.volumes.layout import MIRROR, RELEASED
 from idunno.sandbox.volumes.parts import Part
@@ -23,7 +26,9 @@ from idunno.worker.volumes.writer import Writer
 
 PAUSE_MAX_S: Final = 25.0
 """Requests wait for 30 s."""
-AtRest: TypeAlias = Callable[[], AbstractAsyncContextManager[None]]
+AFTER_STOP_S: Final = 300.0
+"""An app may rewrite all its files as it stops, and the copy before a rollout matters most."""
+AtRest: TypeAlias = Callable[[], AbstractAsyncContextManager[str]]
 
 
 class Copies:
@@ -46,47 +51,98 @@ class Copies:
                 raise
 
     async def release(self) -> None:
-        """End the process, and hand the volume over. This reads every byte, trusts no file's time,
-        and needs no room on the disk."""
+        """End the process, and hand the volume over, unless the move is called off first."""
         holding = self._holding
-        async with self._one_at_a_time, self._writer.ended(), helper_for(holding.folder.path) as helper:
-            copy = await self._store(helper, holding.node.now_ms())
-            await holding.folder.add_mark(RELEASED)
-            await holding.propose(ReleaseVolume(*holding.epoch, copy))
+        await self._copy_ahead()
+        if holding.record.must_release:
+            async with self._last_copy() as copy:
+                await holding.folder.add_mark(RELEASED)
+                await holding.propose(ReleaseVolume(*holding.epoch, copy))
+
+    @asynccontextmanager
+    async def before_restore(self) -> AsyncIterator[None]:
+        """The context in which the process has ended, and the log has a copy of all files."""
+        await self._copy_ahead()
+        async with self._last_copy(precedes_restore=True) as copy:
+            await self._record(copy)
+            self._copied = ""
+            yield
 
     async def unpack(self, copy: VolumeCopy, helper: Helper) -> None:
         await helper.send("unpack")
-        for name in copy.files:
+        await self.feed(copy.files, helper)
+
+    async def feed(self, names: Sequence[str], helper: Helper) -> None:
+        """Give these stored parts to a helper that unpacks."""
+        for name in names:
             await self._holding.node.files.get(name, lambda offset, data: helper.write(data))
         helper.end_input()
         await helper.receive()
 
+    async def _copy_ahead(self) -> None:
+        if self._writer.running is not None:
+            with suppress(IdunnoError):  # it only shortens the outage
+                await self.make(self._writer.paused)
+
+    @asynccontextmanager
+    async def _last_copy(self, *, precedes_restore: bool = False) -> AsyncIterator[VolumeCopy | None]:
+        """End the process, and store its files. This reads every byte, trusts no file's time, and
+        needs no room on the disk."""
+        async with self._one_at_a_time, self._writer.ended() as consistency:
+            async with helper_for(self._holding.folder.path) as helper:
+                copy = await self._store(helper, replace(self._now(consistency), precedes_restore=precedes_restore))
+            yield copy
+
     async def _make(self, helper: Helper, at_rest: AtRest, *, precedes_rollout: bool) -> None:
-        if await helper.call("mirror", await self._writer.mapped_inodes()) == self._copied and not precedes_rollout:
+        is_needed = precedes_rollout or await self._writer.kills.exist()
+        if await helper.call("mirror", await self._writer.mapped_inodes()) == self._copied and not is_needed:
             await helper.call("save_mirror")
             return
-        async with at_rest():
-            at_ms = self._holding.node.now_ms()
-            digest = await helper.call("mirror", await self._writer.mapped_inodes(), timeout_s=PAUSE_MAX_S)
+        timeout_s = AFTER_STOP_S if precedes_rollout else PAUSE_MAX_S
+        async with at_rest() as consistency:
+            copy = replace(self._now(consistency), precedes_rollout=precedes_rollout)
+            digest = await helper.call("mirror", await self._writer.mapped_inodes(), timeout_s=timeout_s)
         await helper.call("save_mirror")
-        if (copy := await self._store(helper, at_ms, precedes_rollout=precedes_rollout)) is not None:
-            await self._holding.propose(RecordCopy(*self._holding.epoch, copy))
-        self._copied = digest
+        await self._record(await self._store(helper, copy))
+        self._copied = "" if consistency == BUSY else digest
 
-    async def _store(self, helper: Helper, at_ms: int, *, precedes_rollout: bool = False) -> VolumeCopy | None:
+    def _now(self, consistency: str) -> VolumeCopy:
+        """A copy of this moment, still without its files."""
+        holding = self._holding
+        copy = VolumeCopy(holding.record.next_copy, holding.node.now_ms(), 0, ())
+        if holding.machine.roster.machine_version < HISTORY_SINCE:
+            return copy
+        return replace(copy, version=holding.machine.registry.get(holding.model).version, consistency=consistency)
+
+    async def _store(self, helper: Helper, copy: VolumeCopy) -> VolumeCopy | None:
         """Upload the parts that the store lacks. None: the last copy is the same."""
         holding = self._holding
         parts = [Part(*one) for one in await helper.call("list_parts")]
         names = tuple(volume_directory(holding.model, holding.epoch.id) + part.digest for part in parts)
-        last = holding.record.source_copy
-        if last is not None and last.files == names and (last.precedes_rollout or not precedes_rollout):
-            return None
         lacking = sorted({names.index(name) for name in names if holding.machine.namespace.find(name) is None})
-        await helper.send("write_parts", lacking)
+        if lacking:
+            await helper.send("write_parts", lacking)
         for number in lacking:
             source = _source(helper, parts[number])
             await holding.node.files.put(source, names[number], size=parts[number].size, system=True)
-        return VolumeCopy(holding.record.next_copy, at_ms, sum(part.size for part in parts), names, precedes_rollout)
+        return unless_repeated(replace(copy, size=sum(part.size for part in parts), files=names), holding.record)
+
+    async def _record(self, copy: VolumeCopy | None) -> None:
+        if copy is not None:
+            await self._holding.propose(RecordCopy(*self._holding.epoch, copy))
+        await self._writer.kills.end_copy()
+
+
+def unless_repeated(copy: VolumeCopy, volume: VolumeRecord) -> VolumeCopy | None:
+    """The copy to record; None if the newest one says the same."""
+    last = volume.source_copy
+    if last is None or last.files != copy.files:
+        return copy
+    if last.consistency in (CLEAN, KILLED):  # the same bytes are no better and no worse
+        copy = replace(copy, consistency=last.consistency)
+    is_first_attempt = copy.precedes_rollout and not (last.precedes_rollout and last.version == copy.version)
+    has_news = is_first_attempt or copy.precedes_restore or copy.consistency != last.consistency
+    return copy if has_news or last.number != volume.newest_copy else None
 
 
 def _source(helper: Helper, part: Part) -> Source:

@@ -22,12 +22,14 @@ from idunno.coordinator.state_machine.schema.volumes import OpenVolume, ReportVo
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
 from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.worker.core.process_spec import ProcessSpec
+from idunno.worker.core.volume_quota import VolumeQuota
 from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.volume_access import EndProcess, Spawn, VolumeBusy
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.copies import AtRest, Copies
 from idunno.worker.volumes.helper import helper_for
 from idunno.worker.volumes.holding import Holding
+from idunno.worker.volumes.replacements import Replacements
 from idunno.worker.volumes.writer import NO_LEASE, Writer
 
 log = logging.getLogger("idunno.worker")
@@ -37,7 +39,7 @@ FIRST_COPY_S: Final = 30.0
 """After the volume is opened, and after a copy has failed once."""
 CHECK_S: Final = 5.0
 ROLLOUT_COPY_S: Final = 300.0
-"""A rollout goes on without its copy after this long, or if that fails."""
+"""A rollout goes on without its copy if the work before the stop takes longer, or the copy fails."""
 MISSING: Final = "this node's disk lacks the folder of its volume: see `idunno docs volumes`"
 
 
@@ -48,6 +50,7 @@ class HeldVolume:
         self.holding = holding
         self.writer = Writer(holding, self._on_size)
         self._copies = Copies(holding, self.writer)
+        self._replacements = Replacements(holding, self._copies)
         self.changed = asyncio.Event()
         """Set it when the record may have changed."""
         self.is_missing = self._is_open = False
@@ -67,6 +70,8 @@ class HeldVolume:
             return self._error or "its volume is being prepared"
         if self.holding.record.must_release:
             return "its volume is moving to another node"
+        if self.holding.record.open_replacement is not None:
+            return "the files of its volume are being replaced"
         order = self._versions()
         if version not in order:
             return "only the serving version may use its volume"
@@ -114,6 +119,11 @@ class HeldVolume:
                 self.writer.quota.size = await helper.call("measure")
         return self.writer.quota.size
 
+    async def places(self) -> list[str]:
+        """Where its paths are, as in the folder of `volume get`. Raises DiskFailed."""
+        async with helper_for(self.holding.folder.path) as helper:
+            return list(await helper.call("places", self.holding.machine.configs.of(self.holding.model).volumes))
+
     async def close(self) -> None:
         await self._tasks.end()
         await self.writer.close()
@@ -126,8 +136,10 @@ class HeldVolume:
             self.changed.clear()
             try:
                 await self._open()
+                if self._is_open:
+                    await self._replace_files()
                 if self._is_open and self.holding.record.must_release:
-                    await self._release()
+                    await self._copies.release()
             except IdunnoError as error:
                 self._on_error(error)
             with suppress(IdunnoError):  # it is repeated
@@ -143,6 +155,7 @@ class HeldVolume:
                 cluster, partial(self._copies.unpack, copy) if copy else None, in_container=in_container
             )
             await holding.propose(OpenVolume(*holding.epoch))
+        await self._replacements.recover()
         if not await folder.exists():
             self.is_missing, self._is_open = True, False
             self.writer.kill_for(MISSING)
@@ -156,12 +169,13 @@ class HeldVolume:
             self._is_open, self._error = True, ""
         self.writer.quota.is_disk_low = await on_disk(lambda: shutil.disk_usage(folder.path).free) < DISK_RESERVE
 
-    async def _release(self) -> None:
-        if self.writer.running is not None:
-            with suppress(IdunnoError):  # it only shortens the outage
-                await self._copies.make(self.writer.paused)
-        if self.holding.record.must_release:
-            await self._copies.release()
+    async def _replace_files(self) -> None:
+        if (replacement := self.holding.record.open_replacement) is not None:
+            # The serving version must not start first, and repeat its migration.
+            self._claimant = replacement.version or self._claimant
+            await self._replacements.carry_out(replacement)
+            self.writer.quota = VolumeQuota(self.holding.model)
+        await self._replacements.remove_leftovers()
 
     async def _report(self) -> None:
         record, troubles = self.holding.record, (self._error, self._is_full(), self.is_missing)
@@ -204,12 +218,13 @@ class HeldVolume:
 
     async def _copy_before_rollout(self) -> None:
         """Returns before the upload."""
-        is_mirrored = asyncio.Event()
+        is_mirrored, is_stopping = asyncio.Event(), asyncio.Event()
 
         @asynccontextmanager
-        async def at_rest() -> AsyncIterator[None]:
-            async with self.writer.ended():
-                yield
+        async def at_rest() -> AsyncIterator[str]:
+            is_stopping.set()
+            async with self.writer.ended() as consistency:
+                yield consistency
             is_mirrored.set()
 
         async def copy() -> None:
@@ -219,8 +234,10 @@ class HeldVolume:
         task = self._tasks.begin(copy(), f"copy of volume {self.holding.model}")
         task.add_done_callback(lambda _: is_mirrored.set())
         try:
-            if not await is_set_within(is_mirrored, ROLLOUT_COPY_S):
+            if await is_set_within(is_mirrored, ROLLOUT_COPY_S) or is_stopping.is_set():
+                await is_mirrored.wait()  # the stop and the last pass have their own timeouts
+            else:
                 log.warning("no copy before a rollout: it took too long", extra={"model": self.holding.model})
         finally:
-            if not is_mirrored.is_set():
+            if not is_stopping.is_set():
                 task.cancel()

@@ -6,12 +6,12 @@ import asyncio
 import dataclasses
 import logging
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from idunno.base.errors import DiskFailed, NotReady
 from idunno.base.tasks import Tasks, abandon, end, in_thread, is_set_within
-from idunno.models.hosted.volumes import LEASE_S
+from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED, LEASE_S
 from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.sandbox.volumes.layout import VolumeMount
 from idunno.sandbox.volumes.pausing import Writers
@@ -22,14 +22,13 @@ from idunno.worker.hosting.volume_access import EndProcess, Spawn
 from idunno.worker.storage.stored_files import on_disk
 from idunno.worker.volumes.helper import Helper, helper_for
 from idunno.worker.volumes.holding import Holding
+from idunno.worker.volumes.kills import Kills
 
 log = logging.getLogger("idunno.worker")
 
 CHECK_S: Final = 0.5
 FIRST_SIZE_S: Final = 2.0
 """How long a start waits for the size from which its growth counts."""
-END_S: Final = 60.0
-"""For a process's task, open requests and shutdown together."""
 NO_LEASE: Final = f"no leader has confirmed within {LEASE_S:g} s that this node holds its volume: see `idunno status`"
 
 
@@ -39,6 +38,7 @@ class Writer:
     def __init__(self, holding: Holding, on_size: Callable[[], None]) -> None:
         self._holding, self._on_size = holding, on_size
         self.quota = VolumeQuota(holding.model)
+        self.kills = Kills(holding.folder)
         self.version = 0  # of the last process
         self.starts = 0
         self.is_loading = False
@@ -69,6 +69,8 @@ class Writer:
         folder, measured = self._holding.folder, asyncio.Event()
         async with folder.locked() as lock:
             await self._tasks.end()
+            await self._note_end()
+            await self.kills.on_start()
             await folder.prepare_start(in_container=bool(spec.image))
             mount = VolumeMount(str(folder.files), spec.settings.volumes, lock)
             runner = await spawn(dataclasses.replace(spec, volume=mount))
@@ -89,18 +91,18 @@ class Writer:
         return await on_disk(Writers(runner.pid, in_container=self._in_container).mapped_inodes)
 
     @asynccontextmanager
-    async def paused(self) -> AsyncIterator[None]:
-        """No file changes in this context. Raises IdunnoError."""
-        async with self._turn, self._stopped(runner) if (runner := self.running) else self._holding.folder.locked():
-            yield
+    async def paused(self) -> AsyncIterator[str]:
+        """No file changes in this context. It yields their consistency. Raises IdunnoError."""
+        async with self._turn, self._stopped(runner) if (runner := self.running) else self._unused() as consistency:
+            yield consistency
 
     @asynccontextmanager
-    async def ended(self) -> AsyncIterator[None]:
+    async def ended(self) -> AsyncIterator[str]:
         """As `paused`, after the process has finished its requests and ended."""
         async with self._turn:
             await self._end_process()
-            async with self._holding.folder.locked():
-                yield
+            async with self._unused() as consistency:
+                yield consistency
 
     def kill_for(self, reason: str) -> None:
         if (runner := self.running) is not None:
@@ -108,9 +110,30 @@ class Writer:
 
     async def close(self) -> None:
         await self._tasks.end()
+        if self.starts and self.running is None:
+            with suppress(DiskFailed):  # the end then counts as a kill
+                await self._note_end()
+
+    async def _note_end(self) -> None:
+        await self.kills.on_end(is_clean=self._runner is not None and self._runner.has_ended_cleanly)
 
     @asynccontextmanager
-    async def _stopped(self, runner: Runner) -> AsyncIterator[None]:
+    async def _unused(self) -> AsyncIterator[str]:
+        async with self._holding.folder.locked():
+            await self._note_end()
+            yield KILLED if await self.kills.begin_copy() else CLEAN
+
+    @asynccontextmanager
+    async def _stopped(self, runner: Runner) -> AsyncIterator[str]:
+        follows_kill = await self.kills.begin_copy()
+        async with runner.between_requests() as is_quiet, self._frozen(runner):
+            if follows_kill:
+                yield KILLED
+            else:
+                yield CLEAN if is_quiet else BUSY
+
+    @asynccontextmanager
+    async def _frozen(self, runner: Runner) -> AsyncIterator[None]:
         writers = Writers(runner.pid, in_container=self._in_container)
         with runner.excused():
             try:
@@ -124,13 +147,8 @@ class Writer:
                 writers.resume()
 
     async def _end_process(self) -> None:
-        if (runner := self.running) is None or self._end is None:
-            return
-        try:
-            async with asyncio.timeout(END_S):
-                await self._end(runner)
-        except TimeoutError:
-            runner.kill_for(f"it did not give up its volume within {END_S:g} s")
+        if (runner := self.running) is not None and self._end is not None:
+            await self._end(runner)
 
     async def _guard(self, runner: Runner, measured: asyncio.Event) -> None:
         watch = self._tasks.begin(self._watch(runner, measured), f"size of volume {self._holding.model}")

@@ -493,7 +493,7 @@ SINCE: Final[dict[type[Any], int]] = {
     GrantPorts: 8,
     configs.SetConfig: 9,
     LinkFile: 9,
-    **dict.fromkeys(volumes.COMMANDS, 9),
+    **volumes.SINCE,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is
@@ -529,6 +529,8 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     configs.SetConfig: "SetConfig",
     volumes.RestoreVolume: "RestoreVolume",
     volumes.DeleteVolume: "DeleteVolume",
+    volumes.ReplaceFiles: "ReplaceFiles",
+    volumes.DeleteCopy: "DeleteCopy",
 }
 """The prefix of the key by which the state machine finds a repeated request (recent_requests.py).
 Keys are part of the replicated state: a class may be renamed, but its text here must never

@@ -88,6 +88,11 @@ def volume_directory(model: str, volume: int) -> str:
     return f"{private_directory(model)}volume/{volume}/"
 
 
+def upload_name(model: str, request: str) -> str:
+    """The name of the files that a client uploads for the model's volume."""
+    return f"{private_directory(model)}upload/{request}"
+
+
 def is_of_volume(name: str) -> bool:
     return name.startswith(MODELS) and name.startswith(f"{private_directory(model_of(name) or '')}volume/")
 

@@ -171,7 +171,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     team_commands.Share: Done,
     team_commands.RecordChange: Done,
     key_commands.NoteKeyUse: Done,
-    **dict.fromkeys(volumes.COMMANDS, Done),
+    **dict.fromkeys(volumes.SINCE, Done),
     secret_commands.SetSecret: Done,
     secret_commands.RemoveSecret: Done,
     secret_commands.SetTarget: Done,

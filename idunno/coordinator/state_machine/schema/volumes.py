@@ -11,6 +11,7 @@ from idunno.coordinator.state_machine.schema.records import Record
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 
 COPIES_KEPT: Final = 3
+"""However large they are."""
 COPY_FILES_MAX: Final = 1_000
 DELETIONS_KEPT: Final = 10_000
 """A holder that has missed more keeps the folder."""
@@ -23,7 +24,21 @@ class VolumeCopy(Record, frozen=True):
     at_ms: int  # that moment, in state machine time
     size: int  # the bytes of the app's files
     files: tuple[str, ...]  # all that it needs below `volume_directory`; copies may share some
-    precedes_rollout: bool = False  # the newest such copy is kept: the new version may damage the files
+    precedes_rollout: bool = False
+    # From state machine version 10 on:
+    precedes_restore: bool = False
+    version: int = 0  # that served at that moment; 0: not known
+    consistency: str = ""  # CLEAN | BUSY | KILLED; "": not known
+
+
+class Replacement(Record, frozen=True):
+    """A restore or upload on a living holder. Only its outcome stays once it has ended."""
+
+    request: str
+    files: tuple[str, ...] = ()  # the stored parts to unpack; empty: it has ended
+    copy: int = 0  # that has them; 0: they are an upload
+    version: int = 0  # to roll back to; 0: none
+    error: str = ""
 
 
 class VolumeRecord(Record, frozen=True):
@@ -44,6 +59,11 @@ class VolumeRecord(Record, frozen=True):
     error: str = ""
     is_full: bool = False
     is_missing: bool = False
+    replacement: Replacement | None = None  # the last one of this epoch; from version 10 on
+
+    @property
+    def open_replacement(self) -> Replacement | None:
+        return self.replacement if self.replacement is not None and self.replacement.files else None
 
     @property
     def source_copy(self) -> VolumeCopy | None:
@@ -62,7 +82,8 @@ class VolumeRecord(Record, frozen=True):
         return next((one for one in self.copies if one.number == number), None)
 
     def needs_file(self, name: str) -> bool:
-        return any(name in one.files for one in self.copies)
+        is_incoming = self.replacement is not None and name in self.replacement.files
+        return is_incoming or any(name in one.files for one in self.copies)
 
 
 class InEpoch(Record, frozen=True):
@@ -119,10 +140,31 @@ class DeleteVolume(Record, frozen=True, tag="delete-volume"):
     model: str
 
 
-VolumeCommand: TypeAlias = (
+class ReplaceFiles(InEpoch, frozen=True, tag="replace-files"):
+    """Let the living holder replace the files. No process starts until it has reported."""
+
+    copy: int = 0  # 0: the caller's upload for this request
+    with_rollback: bool = False  # to the version of that copy
+
+
+class EndReplacement(InEpoch, frozen=True, tag="end-replacement"):
+    """The holder has copied the old files and replaced them. With an error, they are unchanged."""
+
+    request: str
+    error: str = ""
+
+
+class DeleteCopy(Record, frozen=True, tag="delete-copy"):
+    model: str
+    copy: int
+
+
+_OfVersion9: TypeAlias = (
     OpenVolume | RecordCopy | ReportVolume | MoveVolume | AnswerMove | ReleaseVolume | RestoreVolume | DeleteVolume
 )
-COMMANDS: Final = get_args(VolumeCommand)
+_OfVersion10: TypeAlias = ReplaceFiles | EndReplacement | DeleteCopy
+VolumeCommand: TypeAlias = _OfVersion9 | _OfVersion10
+SINCE: Final = dict.fromkeys(get_args(_OfVersion9), 9) | dict.fromkeys(get_args(_OfVersion10), 10)
 
 
 class VolumeTable:

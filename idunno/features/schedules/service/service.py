@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, PermissionDenied
 from idunno.base.ids import check_label
 from idunno.base.tasks import Tasks
-from idunno.coordinator.state_machine.length_limits import JOB_BYTES_MAX
 from idunno.coordinator.state_machine.ownership import code_owners
 from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.schema.length_limits import JOB_BYTES_MAX
 from idunno.coordinator.state_machine.schema.team_commands import SCHEDULE, Transfer
 from idunno.features.audit.service import record_change
 from idunno.features.datasets.service import DatasetService

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Callable
 from pathlib import Path
 
+from idunno.base.errors import Conflict
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, log, new_request
+from idunno.coordinator.state_machine.schema.names import upload_name
 from idunno.features.volumes import api
 from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
-from idunno.features.volumes.client import volumes_of
+from idunno.features.volumes.client import upload, volumes_of
 from idunno.features.volumes.client.download import check_empty, download
+from idunno.features.volumes.client.notices import warn_if_marked
 from idunno.scheduler.api.calls import ByModel
 
 
@@ -45,7 +49,35 @@ class Volumes(Base):
         stored = await self._call(api.GET_COPY, api.ByCopy(model, copy), deadline)
         if left_out := await download(self, stored.files, Path(folder), deadline):
             log.warning("warning: these links lead out of the volume, and are left out: %s", escaped(some_of(left_out)))
+        await warn_if_marked(self, model, stored.info)
         return stored.info
+
+    async def put_volume(
+        self, model: str, folder: str | os.PathLike[str], *, confirm: Callable[[], None] = lambda: None
+    ) -> None:
+        """Replace all files of a model's volume with a folder like that of `get_volume`.
+
+        The model stops, its present files become a copy, and it starts again. `confirm` is called
+        after the checks and before any change, and may raise. Raises NotFound, PermissionDenied,
+        InvalidArgument, Conflict, ModelFailed, OSError.
+
+        >>> await cluster.put_volume("notes", "saved")
+        """
+        top, request = Path(folder), new_request()
+        places = (await self._call(api.PLAN_PUT, ByModel(model))).places
+        entries = await asyncio.to_thread(upload.entries_of, top, (await self.volume(model)).limit)
+        for warning in upload.layout_warnings(top, entries, places):
+            log.warning("warning: %s", warning)
+        confirm()
+        deadline = self._deadline(TRANSFER_S)
+        source, name = upload.source_of(top, entries), upload_name(model, request)
+        await self.file_client.put(source, name, system=True, timeout_s=deadline.left_s("the upload"))
+        await self._call(api.PUT_VOLUME, api.Put(model, request), deadline)
+        await self._spread_news()
+        try:
+            await self._call(api.GET_COPY, api.ByCopy(model), deadline)
+        except Conflict as error:
+            log.warning("warning: the new files have no copy yet, so keep %s: %s", top, error)
 
     async def move_volume(self, model: str, to: str | None = None) -> VolumeInfo:
         """Move a model with its volume to another node, and wait until it serves there.
@@ -58,19 +90,35 @@ class Volumes(Base):
         request = api.Move(model, (await self.volume(model)).epoch, new_request(), to or "")
         return await self._call(api.MOVE_VOLUME, request, self._deadline(TRANSFER_S))
 
-    async def restore_volume(self, model: str, *, copy: int = 0, dry_run: bool = False) -> VolumeCopyInfo:
-        """Start a model whose volume is lost from its last copy, or from `copy`, and return that.
+    async def restore_volume(
+        self, model: str, *, copy: int = 0, dry_run: bool = False, overwrite: bool = False, rollback: bool = False
+    ) -> VolumeCopyInfo:
+        """Start a model from a copy of its volume, and return that copy.
 
-        Later writes are lost. An admin must have removed the volume's node, and this waits until 35
-        seconds after that. With `dry_run`, nothing changes. Raises NotFound, PermissionDenied,
-        Conflict, ModelFailed.
+        A running holder needs `copy` and `overwrite`, and first copies its present files. With
+        `rollback`, the version that served at the copy serves again.
+
+        A lost volume starts from `copy` or the last one, and later writes are lost. An admin must
+        have removed its node, and this waits until 35 seconds after that.
+
+        With `dry_run`, nothing changes. Raises NotFound, PermissionDenied, Conflict, ModelFailed.
 
         >>> (await cluster.restore_volume("notes", dry_run=True)).age_s
+        >>> await cluster.restore_volume("notes", copy=4, overwrite=True)
         """
-        request = api.Restore(model, new_request(), copy, dry_run)
+        request = api.Restore(model, new_request(), copy, dry_run, overwrite=overwrite, rollback=rollback)
         restored = await self._call(api.RESTORE_VOLUME, request, self._deadline(TRANSFER_S))
         await self._spread_news()
         return restored
+
+    async def delete_volume_copy(self, model: str, copy: int) -> None:
+        """Permanently delete one copy of a model's volume, other than the last.
+
+        Raises NotFound, PermissionDenied, Conflict.
+
+        >>> await cluster.delete_volume_copy("notes", 4)
+        """
+        await self._call(api.DELETE_COPY, api.DeleteCopy(model, new_request(), copy))
 
     async def delete_volume(self, model: str) -> None:
         """Permanently delete the files and copies of a model's volume.

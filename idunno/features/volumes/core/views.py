@@ -5,6 +5,7 @@ from __future__ import annotations
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.fitting import why_volume_is_away
 from idunno.coordinator.state_machine.machine_state import MachineState
+from idunno.coordinator.state_machine.schema.kept_copies import space_limit, space_of
 from idunno.coordinator.state_machine.schema.volumes import VolumeCopy, VolumeRecord
 from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
 
@@ -17,6 +18,8 @@ def state_of(machine: MachineState, volume: VolumeRecord) -> str:
         return "lost"
     if volume.holder not in machine.roster.present_nodes():
         return "away"
+    if volume.open_replacement is not None:
+        return "restoring"
     return "moving" if volume.target else "ready"
 
 
@@ -39,9 +42,20 @@ def volume_info(machine: MachineState, volume: VolumeRecord, now_ms: int, size: 
         copies=[copy_info(copy, now_ms) for copy in volume.copies],
         size=size,
         reason="; ".join(filter(None, reasons)),
+        copies_size=space_of(volume.copies, machine.stored_size),
+        copies_limit=space_limit(config.volume_limit),
     )
 
 
 def copy_info(copy: VolumeCopy, now_ms: int) -> VolumeCopyInfo:
     age_s = max(0, now_ms - copy.at_ms) / 1000
-    return VolumeCopyInfo(copy.number, iso_time(copy.at_ms), age_s, copy.size, copy.precedes_rollout)
+    return VolumeCopyInfo(
+        copy.number,
+        iso_time(copy.at_ms),
+        age_s,
+        copy.size,
+        copy.precedes_rollout,
+        copy.precedes_restore,
+        copy.version,
+        copy.consistency,
+    )

@@ -13,20 +13,26 @@ from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema.commands import REPEATED_AS
 from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
-from idunno.coordinator.state_machine.schema.volumes import DeleteVolume, RestoreVolume, VolumeRecord
+from idunno.coordinator.state_machine.schema.volumes import (
+    DeleteCopy,
+    DeleteVolume,
+    ReplaceFiles,
+    RestoreVolume,
+    VolumeRecord,
+)
 from idunno.coordinator.state_machine.volume_changes import check_restore, kept_copy
+from idunno.coordinator.state_machine.volume_replacements import rollback_version
 from idunno.features.volumes import api
 from idunno.features.volumes.core.views import copy_info, state_of, volume_info
-from idunno.features.volumes.service.moves import VolumeMoves
-from idunno.models.hosted.volumes import LEASE_S, VOLUMES_SINCE
+from idunno.features.volumes.service.moves import RESPONSE_S, VolumeMoves, end_of
+from idunno.features.volumes.service.replacements import Replacements
+from idunno.models.hosted.volumes import HISTORY_SINCE, LEASE_S, VOLUMES_SINCE
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.scheduler.core.common.paging import page
 from idunno.wire.calls import Actor, Call, Empty, left_s
 
 USAGE_S: Final = 2.0
-RESPONSE_S: Final = 1.0
-"""A wait ends this much before its call, so that the caller learns what it waited for."""
 LEASE_MARGIN_S: Final = 5.0
 """For a slower clock of the removed holder, and for its process to end."""
 
@@ -34,7 +40,8 @@ LEASE_MARGIN_S: Final = 5.0
 class VolumeService:
     """Registers its handlers."""
 
-    def __init__(self, node: NodeContext, moves: VolumeMoves) -> None:
+    def __init__(self, node: NodeContext, moves: VolumeMoves, replacements: Replacements) -> None:
+        self._replacements = replacements
         self._node, self._machine, self._moves = node, node.machine, moves
         self._lost_s: dict[tuple[int, int], float] = {}  # by id and epoch: when this node saw the holder removed
         node.applier.subscribe(self._follow, RosterChanged)
@@ -43,6 +50,9 @@ class VolumeService:
         node.server.register(api.GET_COPY, self._copy)
         node.server.register(api.MOVE_VOLUME, self._move)
         node.server.register(api.RESTORE_VOLUME, self._restore)
+        node.server.register(api.PLAN_PUT, self._plan_put)
+        node.server.register(api.PUT_VOLUME, self._put)
+        node.server.register(api.DELETE_COPY, self._delete_copy)
         node.server.register(api.DELETE_VOLUME, self._delete)
 
     async def _list(self, call: Call[api.ListVolumes]) -> api.VolumeList:
@@ -53,7 +63,7 @@ class VolumeService:
 
     async def _get(self, call: Call[ByModel]) -> api.VolumeInfo:
         volume, size = await self._owned(call), None
-        if volume.holder is not None and state_of(self._machine, volume) in ("ready", "moving"):
+        if volume.holder is not None and state_of(self._machine, volume) in api.HELD_STATES:
             with suppress(IdunnoError):  # the size is shown as unknown
                 holder = self._node.peers.to(volume.holder)
                 size = (await holder.call(api.HOLDER_USAGE, call.request, timeout_s=USAGE_S)).size
@@ -94,9 +104,15 @@ class VolumeService:
         return self._info(volume.model)
 
     async def _restore(self, call: Call[api.Restore]) -> api.VolumeCopyInfo:
-        request, end_s = call.request, _now_s() + left_s(call) - RESPONSE_S
+        request, end_s = call.request, end_of(call)
         volume = await self._owned(call)
-        if self._machine.recent.has(REPEATED_AS[RestoreVolume], volume.model, call.actor.name, request.request):
+        is_retry = self._machine.recent.has(REPEATED_AS[RestoreVolume], volume.model, call.actor.name, request.request)
+        is_held = state_of(self._machine, volume) in api.HELD_STATES
+        if self._replacements.is_retry(call) or (is_held and not is_retry):
+            return await self._restore_in_place(call, volume)
+        if request.rollback:
+            raise Conflict(f"no node has the files of {volume.model} now: first restore them without a rollback")
+        if is_retry:
             copy = kept_copy(volume, request.copy or volume.source)
         else:
             copy = check_restore(self._machine, volume, request.copy)
@@ -107,6 +123,34 @@ class VolumeService:
             await self._node.cluster.read(left_s(call))
             await self._moves.wait_until_serving(volume.model, end_s)
         return copy_info(copy, self._node.now_ms())
+
+    async def _restore_in_place(self, call: Call[api.Restore], volume: VolumeRecord) -> api.VolumeCopyInfo:
+        request, model = call.request, volume.model
+        if not (request.overwrite and request.copy):
+            raise Conflict(
+                f"{volume.holder_name} holds the volume of {model}, and may have newer files than any copy: to replace "
+                f"them, choose a copy in `idunno volume show {model}`, and run `idunno volume restore {model} --copy N` "
+                "(0.7.0 or later; in Python, with overwrite=True)"
+            )
+        copy = kept_copy(volume, request.copy)
+        if not self._replacements.is_retry(call):
+            self._replacements.check(volume)
+        with_rollback = request.rollback and bool(rollback_version(self._machine, model, copy))
+        if not request.dry_run:
+            await self._replacements.run(call, ReplaceFiles(model, volume.id, volume.epoch, copy.number, with_rollback))
+        return copy_info(copy, self._node.now_ms())
+
+    async def _plan_put(self, call: Call[ByModel]) -> api.Layout:
+        volume = await self._owned(call)
+        await self._replacements.check_upload(call, volume)
+        return await self._replacements.holder(volume).call(api.HOLDER_LAYOUT, call.request, timeout_s=left_s(call))
+
+    async def _put(self, call: Call[api.Put]) -> Empty:
+        volume = await self._owned(call)
+        if not self._replacements.is_retry(call):
+            await self._replacements.check_upload(call, volume)
+        await self._replacements.run(call, ReplaceFiles(volume.model, volume.id, volume.epoch))
+        return Empty()
 
     async def _outlast_lease(self, volume: VolumeRecord, end_s: float) -> None:
         """A removed holder may be cut off, and still serve. Its last confirmed read began before
@@ -133,6 +177,13 @@ class VolumeService:
         await self._node.cluster.propose(
             command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
         )
+        return Empty()
+
+    async def _delete_copy(self, call: Call[api.DeleteCopy]) -> Empty:
+        machine, request = await self._node.cluster.read(left_s(call)), call.request
+        machine.roster.require_version(HISTORY_SINCE, "deleting one copy")
+        command = DeleteCopy(request.model, request.copy)
+        await self._node.cluster.propose(command, actor=call.actor, request=request.request, timeout_s=left_s(call))
         return Empty()
 
     async def _owned(self, call: Call[Any]) -> VolumeRecord:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotLeader
 from idunno.base.ids import Index, NodeId
@@ -20,12 +20,14 @@ from idunno.features.volumes.core.views import state_of
 from idunno.features.volumes.service.arrivals import Arrivals
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.leader.leader import SchedulerLeader
-from idunno.wire.calls import Actor, Role
+from idunno.wire.calls import Actor, Call, Role, left_s
 
 log = logging.getLogger("idunno.volumes")
 
 CHECK_S: Final = 1.0
 WAIT_S: Final = 0.1  # while a user waits
+RESPONSE_S: Final = 1.0
+"""A wait ends this much before its call, so that the caller learns what it waited for."""
 PROPOSE_S: Final = 10.0
 RETRY_S: Final = 60.0
 """The pause after a move that failed, since each attempt may stop the app."""
@@ -88,7 +90,7 @@ class VolumeMoves:
                 raise Conflict(f"the volume of {model} stays on {volume.holder_name}: {why}; {show}")
             if volume.epoch > epoch or (volume.epoch == epoch and volume.error):
                 raise Conflict(f"the new holder could not open the volume of {model}, so others are tried: {show}")
-            await _pause(model, end_s)
+            await pause(model, end_s)
 
     async def wait_until_serving(self, model: str, end_s: float) -> None:
         """Raises ModelFailed, Conflict, NotFound, DeadlineExceeded."""
@@ -97,7 +99,7 @@ class VolumeMoves:
                 raise ModelFailed(f"the volume is in place, but {model} has failed: {reason_of(serving)}")
             if why := self._obstacle(serving):
                 raise Conflict(f"{model} does not serve yet, because {why}; see `idunno volume show {model}`")
-            await _pause(model, end_s)
+            await pause(model, end_s)
 
     def _obstacle(self, serving: ModelRecord) -> str:
         volume = self._machine.volumes.get(serving.model)
@@ -133,7 +135,12 @@ class VolumeMoves:
         return leading.holders.able(version, deployer_of(version))
 
 
-async def _pause(model: str, end_s: float) -> None:
+def end_of(call: Call[Any]) -> float:
+    """When its waits end, by the loop's clock."""
+    return _now_s() + left_s(call) - RESPONSE_S
+
+
+async def pause(model: str, end_s: float) -> None:
     if _now_s() + WAIT_S >= end_s:
         raise DeadlineExceeded(f"the volume of {model} is still on its way: see `idunno volume show {model}`")
     await asyncio.sleep(WAIT_S)

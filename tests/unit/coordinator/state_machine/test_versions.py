@@ -115,6 +115,8 @@ def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -
         "remove-secret": "RemoveSecret",
         "set-config": "SetConfig",
         "restore-volume": "RestoreVolume",
+        "replace-files": "ReplaceFiles",
+        "delete-copy": "DeleteCopy",
         "delete-volume": "DeleteVolume",
     }
 

@@ -9,7 +9,7 @@ from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.names import volume_directory
 from idunno.features.volumes import api
-from idunno.features.volumes.service import handlers
+from idunno.features.volumes.service import handlers, moves
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.volumes import LEASE_S
 from idunno.wire.calls import Actor, Role
@@ -36,7 +36,9 @@ async def test_a_restore_waits_for_the_lease_and_its_retry_changes_nothing(monke
         side_effect=lambda command, actor, request, **_: world.do(command, actor, request)
     )
     monkeypatch.setattr(handlers, "left_s", lambda call: 100.0)
-    service, call = handlers.VolumeService(context, AsyncMock()), Mock(request=api.Restore("m", "r1"), actor=ALICE)
+    monkeypatch.setattr(moves, "left_s", lambda call: 100.0)
+    service = handlers.VolumeService(context, AsyncMock(), Mock(is_retry=lambda call: False))
+    call = Mock(request=api.Restore("m", "r1"), actor=ALICE)
 
     restoring = asyncio.create_task(service._restore(call))
     await asyncio.sleep(LEASE_S + 1)

@@ -1,0 +1,93 @@
+"""Which copies of a volume are kept (decision 101). Copies are always listed newest first."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
+from typing import Final, TypeAlias
+
+from idunno.coordinator.state_machine.schema.volumes import COPIES_KEPT, VolumeCopy
+from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED
+
+VERSIONS_KEPT: Final = 5
+CHANGES_KEPT: Final = 5
+HOURS_KEPT: Final = 6
+DAYS_KEPT: Final = 7
+HOUR_MS: Final = 3_600_000
+DAY_MS: Final = 24 * HOUR_MS
+
+Copies: TypeAlias = Sequence[VolumeCopy]
+SizeOf: TypeAlias = Callable[[str], int]
+"""The bytes of a stored part."""
+
+
+def space_limit(volume_limit: int) -> int:
+    return COPIES_KEPT * volume_limit
+
+
+def space_of(copies: Iterable[VolumeCopy], size_of: SizeOf) -> int:
+    """A part that several copies share counts once."""
+    return sum(map(size_of, {name for copy in copies for name in copy.files}))
+
+
+def kept(copies: Copies, now_ms: int, limit: int, size_of: SizeOf, pinned: int = 0) -> tuple[VolumeCopy, ...]:
+    """The most valuable ones that fit into `limit` bytes, but at least COPIES_KEPT. `pinned`: the
+    number of one that stays in any case."""
+    numbers, parts, space = set[int](), set[str](), 0
+    for copy in _by_value(copies, now_ms):
+        added = sum(map(size_of, set(copy.files) - parts))
+        if len(numbers) < COPIES_KEPT or not added or space + added <= limit:
+            numbers.add(copy.number)
+            parts.update(copy.files)
+            space += added
+    return tuple(copy for copy in copies if copy.number in numbers or copy.number == pinned)
+
+
+def kept_in_version_9(copies: tuple[VolumeCopy, ...]) -> tuple[VolumeCopy, ...]:
+    newest = copies[:COPIES_KEPT]
+    before_rollout = next((one for one in copies if one.precedes_rollout), None)
+    return newest if before_rollout is None or before_rollout in newest else (*newest[:-1], before_rollout)
+
+
+def _by_value(copies: Copies, now_ms: int) -> Iterator[VolumeCopy]:
+    """Those that are worth keeping. One may come several times."""
+    before_changes = [one for one in copies if one.precedes_rollout or one.precedes_restore]
+    after_kills = [one for one in copies if one.consistency == KILLED]
+    groups = (
+        copies[:1],
+        [*before_changes[:1], *_of_versions(copies)],
+        before_changes[:CHANGES_KEPT],
+        after_kills[:1],
+        copies[:COPIES_KEPT],
+        _by_age(copies, now_ms, HOUR_MS, HOURS_KEPT),
+        _by_age(copies, now_ms, DAY_MS, DAYS_KEPT),
+    )
+    for group in groups:
+        yield from group
+        for marked in (one for one in group if one.consistency in (BUSY, KILLED)):
+            yield from _last_clean_before(marked, copies)
+
+
+def _of_versions(copies: Copies) -> list[VolumeCopy]:
+    """Those from before the first attempts to replace the last versions. A version that has served
+    again after a rollback has two first attempts."""
+    firsts = []
+    for position, (_, of_version) in enumerate(groupby(copies, lambda one: one.version)):
+        period = list(of_version)
+        if attempts := [one for one in period if one.precedes_rollout]:
+            firsts.append(attempts[-1])
+        elif position:  # it was replaced without that copy
+            firsts.append(period[0])
+    earliest = {one.version: one for one in firsts}
+    return [*firsts[:VERSIONS_KEPT], *list(earliest.values())[:VERSIONS_KEPT]]
+
+
+def _by_age(copies: Copies, now_ms: int, step_ms: int, steps: int) -> list[VolumeCopy]:
+    """The one that was the newest at each full hour or day."""
+    moments = [(now_ms // step_ms - back) * step_ms for back in range(steps + 1)]
+    found = (next((one for one in copies if one.at_ms <= moment), None) for moment in moments)
+    return [one for one in found if one is not None]
+
+
+def _last_clean_before(marked: VolumeCopy, copies: Copies) -> list[VolumeCopy]:
+    return [one for one in copies if one.number < marked.number and one.consistency == CLEAN][:1]

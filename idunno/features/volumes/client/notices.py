@@ -1,0 +1,60 @@
+"""What other commands ask and say about a volume's copies."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.client.connection.base import Base, log
+from idunno.features.volumes import api
+from idunno.features.volumes.api import VolumeCopyInfo
+from idunno.features.volumes.client import volumes_of
+from idunno.features.volumes.core.words import FLAWS, in_words, way_back
+from idunno.models.hosted.volumes import CLEAN
+
+FRESH_COPY_S: Final = 600.0
+
+
+async def warn_if_marked(client: Base, model: str, copy: VolumeCopyInfo) -> None:
+    if copy.consistency not in FLAWS:
+        return
+    earlier = (one for volume in await volumes_of(client, model) for one in volume.copies if one.number < copy.number)
+    clean = next((one for one in earlier if one.consistency == CLEAN), None)
+    log.warning(
+        "warning: copy %d of %s was %s, so a file may be half written%s",
+        copy.number,
+        model,
+        FLAWS[copy.consistency],
+        f"; the last clean one before it is {in_words(clean)}" if clean else "",
+    )
+
+
+async def refresh_copies(client: Base) -> None:
+    """For a backup: ask each holder for a fresh copy, or say how old the last one is."""
+    for volume in await volumes_of(client):
+        try:
+            fresh = await client._call(api.GET_COPY, api.ByCopy(volume.model), client._deadline(FRESH_COPY_S))
+        except IdunnoError as error:
+            has = f"only {in_words(volume.copies[0])}" if volume.copies else "no copy"
+            why = volume.reason or error
+            log.warning("warning: of the volume of %s, the backup has %s: %s", volume.model, has, why)
+        else:
+            await warn_if_marked(client, volume.model, fresh.info)
+
+
+@asynccontextmanager
+async def explaining_files(client: Base, model: str, version: int) -> AsyncIterator[None]:
+    """The context of a rollback to this version."""
+
+    async def explain(*, has_failed: bool) -> None:
+        for volume in await volumes_of(client, model):
+            log.warning("%s", "\n".join(way_back(volume, version, has_failed=has_failed)))
+
+    try:
+        yield
+    except ModelFailed:
+        await explain(has_failed=True)
+        raise
+    await explain(has_failed=False)

@@ -1,0 +1,41 @@
+"""A volume's copies in words for users."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from idunno.models.hosted.volumes import BUSY, KILLED
+
+if TYPE_CHECKING:
+    from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
+
+FLAWS: Final = {BUSY: "made during a request", KILLED: "made after a kill or crash"}
+
+
+def in_words(copy: VolumeCopyInfo) -> str:
+    return f"copy {copy.number} of {copy.time} ({age(copy)} old)"
+
+
+def age(copy: VolumeCopyInfo) -> str:
+    for unit, seconds in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+        if copy.age_s >= 2 * seconds:
+            return f"{round(copy.age_s / seconds)} {unit}"
+    return "1 second" if round(copy.age_s) == 1 else f"{round(copy.age_s)} seconds"
+
+
+def way_back(volume: VolumeInfo, version: int, *, has_failed: bool) -> Iterator[str]:
+    """The lines that follow a rollback to this version."""
+    model = volume.model
+    yield f"the files in the volume of {model} stay as they are; `idunno volume show {model}` lists their copies"
+    of_version = [one for one in volume.copies if one.version == version]
+    attempts = [one for one in of_version if one.precedes_rollout]
+    if not attempts:
+        yield f"to go back to one: `idunno volume restore {model} --copy N`"
+        return
+    choices = {attempts[0]: f"as version {version} left them"}
+    choices.setdefault(attempts[-1], "from before the first attempt to replace it")
+    for copy, which in choices.items():
+        flaw = f", {FLAWS[copy.consistency]}" if copy.consistency in FLAWS else ""
+        command = f"idunno volume restore {model} --copy {copy.number}" + " --rollback" * has_failed
+        yield f"to get the files {which} ({age(copy)} old{flaw}): `{command}`"

@@ -1,0 +1,61 @@
+"""The files that are about to replace those of a volume. All functions raise OSError.
+
+They lie beside the present ones: a folder of subordinate ids can be renamed only within its parent.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import shutil
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from idunno.formats.volume_copies import PIECE_BYTES_MAX, PLACES_FILE
+from idunno.sandbox.volumes import packing, places, trees
+from idunno.sandbox.volumes.layout import FILES
+
+INCOMING: Final = "incoming"
+REPLACED: Final = "replaced-"
+
+
+def unpack(source: BinaryIO, folder: Path, root_id: int | None, limit: int, reserve_bytes: int) -> None:
+    """`limit`: the most bytes, as a volume counts them. Raises Corrupt too."""
+    total = 0
+
+    def count(added: int) -> None:
+        nonlocal total
+        total += added
+        if total > limit:
+            raise OSError(errno.EDQUOT, "the files exceed the size limit of the volume")
+        if total > PIECE_BYTES_MAX and shutil.disk_usage(folder).free < reserve_bytes:
+            raise OSError(errno.ENOSPC, "the disk has no room for them beside the present files")
+
+    packing.unpack(source, folder / INCOMING, root_id, count)
+    if not os.path.lexists(folder / INCOMING / PLACES_FILE):  # or the next start would count as the first
+        places.copy_record(folder / FILES, folder / INCOMING)
+
+
+def exchange(folder: Path, request: str) -> None:
+    """No process may use the volume meanwhile. The first rename decides."""
+    (folder / FILES).rename(_replaced(folder, request))
+    finish_exchange(folder, request)
+
+
+def finish_exchange(folder: Path, request: str) -> bool:
+    """Returns False if none has begun."""
+    if not _replaced(folder, request).exists():
+        return False
+    if (folder / INCOMING).exists():
+        (folder / INCOMING).rename(folder / FILES)
+    trees.sync(folder)
+    return True
+
+
+def leftovers(folder: Path) -> list[Path]:
+    return [*folder.glob(INCOMING), *folder.glob(f"{REPLACED}*")]
+
+
+def _replaced(folder: Path, request: str) -> Path:
+    return folder / (REPLACED + hashlib.sha256(request.encode()).hexdigest())

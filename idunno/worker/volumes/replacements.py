@@ -1,0 +1,57 @@
+"""Replaces the files of a held volume with those of a copy or an upload (decision 101)."""
+
+from __future__ import annotations
+
+from idunno.base.errors import IdunnoError
+from idunno.coordinator.state_machine.schema.volumes import EndReplacement, Replacement
+from idunno.models.hosted.volumes import SIZE_MAX
+from idunno.sandbox.volumes import incoming
+from idunno.worker.storage.stored_files import on_disk
+from idunno.worker.volumes.copies import Copies
+from idunno.worker.volumes.helper import helper_for
+from idunno.worker.volumes.holding import Holding
+
+
+class Replacements:
+    """Those of one volume. Each method raises IdunnoError, and may be repeated after that or after
+    a crash."""
+
+    def __init__(self, holding: Holding, copies: Copies) -> None:
+        self._holding, self._copies = holding, copies
+        self._ending: EndReplacement | None = None
+
+    async def recover(self) -> bool:
+        """Complete an exchange of the folders that has begun. Returns whether one has."""
+        if (replacement := self._holding.record.open_replacement) is None:
+            return False
+        return await on_disk(lambda: incoming.finish_exchange(self._holding.folder.path, replacement.request))
+
+    async def carry_out(self, replacement: Replacement) -> None:
+        # A report of failure may still reach the log, so no second attempt follows one.
+        if self._ending is None or self._ending.request != replacement.request:
+            error = "" if await self.recover() else await self._attempt(replacement)
+            self._ending = EndReplacement(*self._holding.epoch, replacement.request, error)
+        await self._holding.propose(self._ending)
+
+    async def remove_leftovers(self) -> None:
+        """Call it only while no exchange awaits its report."""
+        folder = self._holding.folder.path
+        if await on_disk(lambda: incoming.leftovers(folder)):
+            async with helper_for(folder) as helper:
+                await helper.call("remove_leftovers")
+
+    async def _attempt(self, replacement: Replacement) -> str:
+        """Returns why the files stay; "" if they are replaced."""
+        folder = self._holding.folder.path
+        limit = SIZE_MAX if replacement.copy else self._holding.limit  # a copy may be of a full volume
+        try:
+            await self.remove_leftovers()
+            async with helper_for(folder) as helper:
+                await helper.send("unpack_incoming", limit)
+                await self._copies.feed(replacement.files, helper)
+            async with self._copies.before_restore():
+                await on_disk(lambda: incoming.exchange(folder, replacement.request))
+        except IdunnoError as error:
+            if not await self.recover():
+                return f"its files are unchanged: {error}"
+        return ""
