@@ -28,6 +28,8 @@ PAUSE_MAX_S: Final = 25.0
 """Requests wait for 30 s."""
 AFTER_STOP_S: Final = 300.0
 """An app may rewrite all its files as it stops, and the copy before a rollout matters most."""
+CATCH_UPS_MAX: Final = 3
+"""A large file may change again during each pass over it."""
 AtRest: TypeAlias = Callable[[], AbstractAsyncContextManager[str]]
 
 
@@ -98,13 +100,21 @@ class Copies:
         if await helper.call("mirror", await self._writer.mapped_inodes()) == self._copied and not is_needed:
             await helper.call("save_mirror")
             return
+        await self._catch_up(helper)
         timeout_s = AFTER_STOP_S if precedes_rollout else PAUSE_MAX_S
         async with at_rest() as consistency:
             copy = replace(self._now(consistency), precedes_rollout=precedes_rollout)
-            digest = await helper.call("mirror", await self._writer.mapped_inodes(), timeout_s=timeout_s)
-        await helper.call("save_mirror")
+            await helper.call("mirror_paused", await self._writer.mapped_inodes(), timeout_s=timeout_s)
+        digest = await helper.call("save_mirror")
         await self._record(await self._store(helper, copy))
         self._copied = "" if consistency == BUSY else digest
+
+    async def _catch_up(self, helper: Helper) -> None:
+        """Mirror the large files that come to rest, so that the pause need not."""
+        for _ in range(CATCH_UPS_MAX):
+            if not await helper.call("settle_mirror", await self._writer.mapped_inodes()):
+                return
+            await helper.call("mirror", await self._writer.mapped_inodes())
 
     def _now(self, consistency: str) -> VolumeCopy:
         """A copy of this moment, still without its files."""
