@@ -4,6 +4,8 @@ Rule 1: a tunnel has the number of its web call. The client's gateway opens it, 
         of either side closes it at every hop.
 Rule 2: a side sends only while it has credit, which the other returns as it passes the bytes on. So
         no hop ever stops reading a channel or link that others share.
+Rule 3: a closing WebSocket is read until its peer has finished (RFC 6455, 7.1.1). A closed socket
+        would answer the peer's next frame with a reset, which drops all that is still unsent.
 """
 
 from __future__ import annotations
@@ -110,13 +112,17 @@ class Splice(asyncio.BufferedProtocol):
 
     def __init__(self, flow: Flow, buffer: memoryview, close_frame: bytes) -> None:
         self._flow, self._buffer = flow, buffer
-        self._close_frame, self._written = close_frame, Framing()
+        self._close_frame, self._written, self._read = close_frame, Framing(), Framing()
         self._transport = cast(asyncio.Transport, None)  # until connection_made
-        self._is_full = False
+        self._is_full = self._is_draining = False
         self._deadline: asyncio.TimerHandle | None = None
 
+    @property
+    def _is_closing(self) -> bool:
+        return self._is_draining or self._transport.is_closing()
+
     def on_frame(self, frame: TunnelFrame, data: bytes) -> None:
-        if self._transport.is_closing():
+        if self._is_closing:
             return
         if frame.kind == "data":
             self._transport.write(data)
@@ -137,16 +143,29 @@ class Splice(asyncio.BufferedProtocol):
 
     def shut_down(self) -> None:
         """The process or a node stops, so both sides get a close frame."""
-        if self._written.may_close and not self._transport.is_closing():
+        if self._written.may_close and not self._is_closing:
             self._transport.write(self._close_frame)
+            self._written.feed(self._close_frame)
         self._flow.leave()
         self._close()
 
     def _close(self) -> None:
         """Close both sides, each after the bytes that are on their way to it."""
-        if not self._transport.is_closing():
-            self._transport.close()
         self.eof_received()
+        if not self._is_closing:
+            self._is_draining = True
+            self._transport.resume_reading()
+            self._end_writing()
+
+    def _end_writing(self) -> None:
+        """TLS has no half-close here, so it waits for the answer to a close frame instead."""
+        if self._transport.can_write_eof():
+            try:
+                self._transport.write_eof()
+            except OSError:  # the peer has reset the connection
+                self.abort()
+        elif self._read.is_finished or not self._written.is_finished:
+            self._transport.close()
 
     def abort(self) -> None:
         self._flow.close(is_complete=False)
@@ -175,17 +194,21 @@ class Splice(asyncio.BufferedProtocol):
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        if nbytes:
-            self._flow.send(bytes(self._buffer[:nbytes]))
-        if self._flow.credit <= 0 and not self._transport.is_closing():
+        self._read.feed(data := bytes(self._buffer[:nbytes]))
+        if data and not self._is_draining:
+            self._flow.send(data)
+        elif self._is_draining and self._read.is_finished and not self._transport.is_closing():
+            self._transport.close()
+        if self._flow.credit <= 0 and not self._is_closing:
             self._transport.pause_reading()
 
     def pause_writing(self) -> None:
         self._is_full = True
-        self._abort_after(STALLED_S)
+        if not self._is_closing:
+            self._abort_after(STALLED_S)
 
     def resume_writing(self) -> None:
         self._is_full = False
-        if not self._transport.is_closing():
+        if not self._is_closing:
             self._abort_after(None)
             self._flow.return_credit()

@@ -26,6 +26,11 @@ class Framing:
         """Within a frame, a close frame would be taken for payload."""
         return not (self._head or self._left or self._has_closed)
 
+    @property
+    def is_finished(self) -> bool:
+        """Whether a whole close frame has passed, which nothing may follow."""
+        return self._has_closed and not self._left
+
     def feed(self, data: bytes) -> None:
         data, position = self._head + data, self._left
         while size := _frame_size(data[position : position + _HEAD_BYTES_MAX]):

@@ -9,6 +9,8 @@ import threading
 import zlib
 from contextlib import suppress
 
+BACKLOG = (b"\x82\x64" + bytes(100)) * 3_000
+"""More frames than the kernel takes for a peer that does not read."""
 notes, gate = [], threading.Event()
 
 
@@ -27,11 +29,15 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return self.reply(403 if self.path == "/refuse" else 200, " ".join(notes))
         key = self.headers["Sec-WebSocket-Key"] + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
         proof = b"wrong" if self.path == "/wrong" else base64.b64encode(hashlib.sha1(key.encode()).digest())
-        greeting = {"/quiet": b"", "/long": b"hi" * 500_000}.get(self.path, b"hi")
+        greeting = {"/quiet": b"", "/long": b"hi" * 500_000, "/backlog": BACKLOG}.get(self.path, b"hi")
         self.wfile.write(
             b"HTTP/1.1 101 OK\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSet-Cookie: idunno-x=1\r\n"
             b"Saw: %b\r\nSec-WebSocket-Accept: %b\r\n\r\n%b" % (" ".join(self.headers).encode(), proof, greeting)
         )
+        if self.path == "/late":
+            gate.wait()
+            self.wfile.write(b"\x89\x00")
+            notes.append(f"got-{len(self.rfile.read())}")
         with suppress(OSError):
             while self.path != "/bye" and (data := self.rfile.read1(65536)):
                 if self.path == "/quiet":

@@ -311,6 +311,46 @@ def test_a_planned_end_sends_a_close_frame_and_waits_for_no_heartbeat(site, end)
         until(lambda: not site.there.dispatcher.is_busy, "the drain")
 
 
+@pytest.fixture
+def passed_on(monkeypatch):
+    """The sizes of the frames that were written to sockets."""
+    sizes, owe = [], tunnels.Flow.owe
+    monkeypatch.setattr(tunnels.Flow, "owe", lambda flow, data: (sizes.append(len(data)), owe(flow, data)))
+    return sizes
+
+
+@every_way
+@pytest.mark.parametrize("is_secure", [False, True])
+def test_a_slow_client_that_still_sends_gets_all_and_the_close_frame(site, passed_on, is_secure):
+    listener, tls = socket.create_server(("127.0.0.1", 0)), ssl._create_unverified_context() if is_secure else None
+    site.app.wait(site.server.listen(listener, own_context()[0] if is_secure else None))
+    with WebSocket(listener.getsockname()[1], "/web/m/backlog", tls) as slow:
+        until(lambda: sum(passed_on) == len(server.BACKLOG), "the backlog")
+        site.call(site.there.dispatcher.drain_channel, 7)
+        until(lambda: not site.there.dispatcher.is_busy, "the drain")
+        for start in range(0, len(server.BACKLOG), 1_020):
+            slow.socket.sendall(b"\x89\x80" + bytes(4))
+            assert slow.file.read(1_020) == server.BACKLOG[start : start + 1_020]
+        assert slow.file.read(4) == b"\x88\x02\x03\xf4"
+        slow.socket.sendall(b"\x88\x80" + bytes(4))
+        assert slow.has_ended()
+
+
+@every_way
+def test_a_slow_app_that_still_sends_gets_all_of_a_client_that_has_left(site):
+    with site.greeted("/web/m/late") as one:
+        one.socket.sendall(server.BACKLOG)
+    until(lambda: not (site.server._site.sockets or site.runner._tunnels.receivers), "the tunnel's end")
+    site.get("/open")
+    site.noted(f"got-{len(server.BACKLOG)}")
+
+
+def test_a_client_that_never_closes_is_dropped(site, monkeypatch):
+    monkeypatch.setattr(tunnels, "CLOSING_S", 0.05)
+    with site.greeted("/web/m/bye"):
+        until(lambda: not site.server._site.sockets, "the socket's end")
+
+
 def test_a_drain_keeps_other_streams_and_their_heartbeats(site):
     with Wire(site.port, "GET /web/m/events/heartbeat/1", {}) as heartbeat:
         with Wire(site.port, "GET /web/m/events/data", {}) as data, WebSocket(site.port, "/web/m/quiet"):
