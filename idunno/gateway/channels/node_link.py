@@ -108,10 +108,10 @@ class NodeLink:
         return await connect_socket(here, "this node", timeout_s)
 
     def report_drained(self, number: int) -> None:
-        self._send_message(ChannelFree(number))
+        self._outbox.put(ChannelFree(number))
 
-    def report_open_streams(self, number: int) -> None:
-        self._send_message(ChannelFree(number, later=True))
+    def report_open_requests(self, number: int) -> None:
+        self._outbox.put(ChannelFree(number, later=True))
 
     def fetch_invitation(self, node: str) -> None:
         self._send_message(GetInvitation(node))

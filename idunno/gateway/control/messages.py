@@ -231,7 +231,7 @@ class Invited(msgspec.Struct, frozen=True, tag="met"):
 class ChannelFree(msgspec.Struct, frozen=True, tag="free"):
     number: int
     later: bool = False
-    """Not yet: its process has open streams. Another ChannelFree follows."""
+    """Not yet: its process has open requests or streams. Another ChannelFree follows."""
 
 
 class ControlResponse(msgspec.Struct, frozen=True, tag="seen"):

@@ -198,9 +198,9 @@ class Dispatcher:
         if channel is not None:
             self._remove_from_pool(channel)
             self._draining[number] = channel
-            if channel.has_streams:
+            if channel.has_streams or channel.in_flight:
                 channel.web.tunnels.drain()
-                self._link.report_open_streams(number)
+                self._link.report_open_requests(number)
                 self._sweep_soon()
             if not channel.in_flight:
                 self.on_idle(channel)

@@ -83,9 +83,9 @@ STABLE_S: Final = 60.0
 RESEND_S: Final = 0.02
 """The pause before sending again to a gateway that had no room."""
 DRAIN_S: Final = 1.5
-"""The time that a draining channel has to finish its batch. The node has 10 s to stop."""
+"""The time that the gateway has to say whether a draining channel is in use."""
 STREAM_DRAIN_S: Final = 60.0
-"""The same for open streams. A node that stops ends its gateway first, and so does not wait."""
+"""For open requests and streams. A node that stops ends its gateway first, and so does not wait."""
 CALL_DRAIN_S: Final = 600.0
 """The same for requests of the OpenAI API: the timeout of its clients."""
 START_S: Final = 5.0
@@ -308,7 +308,8 @@ class GatewaySupervisor:
 
     def channel_opened(self, channel: ProcessChannel) -> None:
         self._start_ahead()
-        self._unsent_channels[channel.number] = channel
+        if channel.number not in self._draining:
+            self._unsent_channels[channel.number] = channel
         self.route_changed(channel.model)
 
     async def channel_closes(self, channel: ProcessChannel) -> None:
@@ -318,7 +319,8 @@ class GatewaySupervisor:
         has_calls = channel.signature is not None and channel.signature.endpoints
         self._drain_waits[channel.number] = drained, timeout, CALL_DRAIN_S if has_calls else STREAM_DRAIN_S
         try:
-            if self._send(ChannelCloses(channel.number)):
+            if self._packets is not None:
+                self._outbox.put(ChannelCloses(channel.number))
                 async with timeout:
                     await drained.wait()
         except TimeoutError:
@@ -373,7 +375,7 @@ class GatewaySupervisor:
                 return "its sockets could not be handed over"
             if self._readiness != Readiness():
                 self._outbox.put(self._readiness)
-            self._unsent_channels = {channel.number: channel for channel in self._channels}
+            self._unsent_channels = {one.number: one for one in self._channels if one.number not in self._draining}
             self._unsent_models = dict.fromkeys(record.model for record in self._machine.registry.models())
             self._unsent_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
             self._routes_due, self._clashes = True, None

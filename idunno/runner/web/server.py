@@ -26,6 +26,7 @@ import numpy as np
 
 from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed
 from idunno.base.garbage import thread_frames
+from idunno.base.tasks import end
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
 from idunno.ipc.inference import (
@@ -41,7 +42,16 @@ from idunno.ipc.inference import (
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets
 from idunno.ipc.tunnels import FRAMES_MAX
-from idunno.models.hosted.web import REQUESTS_MAX, Headers, WebRequest, is_declared, is_heartbeat, is_row, output_of
+from idunno.models.hosted.web import (
+    REQUESTS_MAX,
+    Headers,
+    WebRequest,
+    is_declared,
+    is_event_stream,
+    is_heartbeat,
+    is_row,
+    output_of,
+)
 from idunno.models.signature import call_timeout_s
 from idunno.models.timeouts import how_to_raise
 from idunno.runner.health.streaks import Streaks
@@ -59,6 +69,8 @@ POLL_S: Final = 5.0
 """The longest wait of a poll. Its response shows that a quiet stream is alive."""
 STACKS_S: Final = 1.0
 """The least time between two printed stacks."""
+CANCEL_S: Final = 1.0
+"""A handler that ignores its cancellation must not use up the time for the shutdown."""
 READS_MAX: Final = 64
 HUNG_MAX: Final = 10
 """A thread cannot be cancelled, so the app may have none left."""
@@ -80,7 +92,7 @@ class WebServer:
         self._batches: deque[Packet] = deque()  # at most one of each gateway that the node has started
         self._has_batch, self._wake = os.pipe()
         self._is_ticking, self._hung = False, 0
-        self._threads = AppThreads(str(app.folder))
+        self._threads = AppThreads(str(app.folder), app.loop)
         self._gate = RequestGate(activity, self._running, self._threads)
         self._watch = WebWatch(streaks, app, context.signature)
         self._tick_s = self._cpu_s = 0.0  # the clocks at the last tick
@@ -106,7 +118,19 @@ class WebServer:
     def send(self, head: bytes, data: Sequence[Bytes]) -> None:
         self._loop.call_soon_threadsafe(self._outbox.put, head, data)
 
+    def close(self) -> bool:
+        """End the open requests and WebSockets. Returns whether that has cut off any work."""
+        return self._app.begin(self._close_all()).result()
+
     # -- in the app's loop -------------------------------------------------------------------------
+
+    async def _close_all(self) -> bool:
+        """A container's server may still finish a request that has lost its client."""
+        calls = list(self._running)
+        has_work = any(not is_event_stream(call.headers) for call in calls)
+        self._tunnels.on_lost()
+        await end(*(call.task for call in calls), timeout_s=CANCEL_S)
+        return has_work and self._app.is_in_process
 
     def _on_readable(self) -> None:
         self._outbox.flush()

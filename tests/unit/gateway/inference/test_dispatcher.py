@@ -359,7 +359,7 @@ async def test_a_channel_that_closes_answers_what_is_in_flight_and_gets_nothing_
         other = w.submit()
         await new.answer()
         await other.ended()
-        assert w.node.receive() is None  # not free yet
+        assert from_gateway((await w.next_packet()).head) == ChannelFree(old.number, later=True)
         old.packets.send(encode(BatchResponse(message.id, [1], 0.001)), [b"1\n"])
         await request.ended()
         assert request.answer == Outputs(1, (b"1",))

@@ -244,6 +244,8 @@ async def test_a_process_ends_when_the_gateway_has_left_its_channel(monkeypatch:
         await next_kind(w, ChannelCloses)
         await w.gateways.crash()  # it will not say so any more
         await closing
+        successor = w.load()
+        assert (await next_kind(w, ChannelOpened)).number == successor.number  # the first may still be shutting down
 
 
 async def test_a_withdrawn_process_gets_only_the_steps_of_its_streams(monkeypatch: pytest.MonkeyPatch) -> None:
