@@ -27,9 +27,10 @@ from idunno.models.fetched import listing
 from idunno.models.fetched.archives import Added, FetchedFiles, write_archives
 from idunno.models.fetched.fitting import hash_of
 from idunno.models.fetched.record import Index
-from idunno.models.fetched.selection import is_download, select
+from idunno.models.fetched.selection import select
 from idunno.models.fetched.staleness import app_files
 from idunno.models.fetched.warm import PAGE
+from idunno.models.hosted.downloads import is_download
 from idunno.models.images.archive import SavedImage
 from idunno.models.timeouts import LOAD_S
 
@@ -144,6 +145,8 @@ class Fetch:
             secrets=variables.secrets,
             ordinary_secrets=variables.ordinary_secrets,
             uploads=[file for request in self._requests for file in request.uploads],
+            named={one.what for one in project.downloads},
+            after_requests=self._is_warmed,
         )
         kept, left_out = await in_thread(select, added, rules)
         archives = await in_thread(write_archives, kept, self._scratch)

@@ -12,7 +12,7 @@ from idunno.base.text import one_line, some_of
 from idunno.models.fetched import selection
 from idunno.models.fetched.record import PROJECT, Index
 from idunno.models.fetched.staleness import app_files
-from idunno.models.hosted.downloads import IN_IMAGE, RECEIPTS
+from idunno.models.hosted.downloads import IN_IMAGE, RECEIPTS, is_download
 from idunno.models.kinds import size_text
 
 LINES_MAX: Final = 20
@@ -55,19 +55,15 @@ def kept_lines(index: Index) -> list[str]:
 def left_out_lines(left_out: Mapping[str, str], index: Index) -> Iterator[str]:
     for why in sorted(set(left_out.values()) - {selection.BYTECODE, selection.TEMPORARY}):
         paths = [path for path in left_out if left_out[path] == why]
-        yield f"not stored ({why}): {_some(paths, index)}"
+        advice = "; if that is a download, keep it outside the volume" if why == selection.VOLUME else ""
+        yield f"not stored ({why}): {_some(paths, index)}{advice}"
 
 
 def left_out_warnings(left_out: Mapping[str, str], index: Index) -> Iterator[str]:
     if unfinished := [path for path in left_out if left_out[path] == selection.UNFINISHED]:
         yield f"a download of {_some(unfinished, index)} has not finished: fetch again, with a `--warm` request that needs it"
-    downloads = [path for path in left_out if selection.is_download(path)]
-    if in_volume := [path for path in downloads if left_out[path] == selection.VOLUME]:
-        yield (
-            f"workers will lack {_some(in_volume, index)}, because nothing in a volume is fetched: "
-            "keep the downloads outside the volume"
-        )
-    with_weights = {posixpath.dirname(path) for path in index.files if selection.is_download(path)}
+    downloads = [path for path in left_out if is_download(path)]
+    with_weights = {posixpath.dirname(path) for path in index.files if is_download(path)}
     beside_weights = [path for path in left_out if posixpath.dirname(path) in with_weights]
     if with_secret := [path for path in (*downloads, *beside_weights) if left_out[path] == selection.SECRET]:
         yield (
@@ -81,7 +77,7 @@ def state_warnings(
 ) -> Iterator[str]:
     """About files that may be the app's state. `named`: the files that its code downloads."""
     unknown = [path for path in app_files(index.files) if posixpath.basename(path) not in named]
-    state = [path for path in unknown if not selection.is_download(path) and not _MODEL_PART.search(path)]
+    state = [path for path in unknown if not is_download(path) and not _MODEL_PART.search(path)]
     databases = [path for path in left_out if left_out[path] == selection.DATABASE]
     if state and databases:
         yield (

@@ -14,6 +14,9 @@ from typing import Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.models.fetched.archives import Added
 from idunno.models.fetched.record import FETCHED_BYTES_MAX, FETCHED_FILES_MAX
+from idunno.models.fetched.staleness import OF_A_LIBRARY
+from idunno.models.hosted.companions import is_duckdb
+from idunno.models.hosted.downloads import WEIGHTS, is_download
 
 VOLUME: Final = "in a volume"
 SECRET: Final = "with a secret's value"
@@ -37,8 +40,10 @@ _BY_NAME: Final = {
     ),
 }
 _OF_A_REPOSITORY: Final = re.compile(r"(^|/)(models|datasets|spaces)--[^/]+/(blobs|snapshots|refs|\.no_exist)/")
-_CACHE: Final = re.compile(r"(^|/)(\.cache|nltk_data|(site|dist)-packages|\.keras|\.EasyOCR|(models|datasets)--[^/]+)/")
-_WEIGHTS: Final = re.compile(r"\.(pth?|onnx|safetensors|gguf|h5|keras|ckpt|tflite|pb|pdiparams)$|model[^/]*\.bin$")
+_OF_A_MODEL: Final = re.compile(
+    r"(model|weights)[^/]*\.(pkl|joblib|np[yz]|bin|dat|zip|t?gz|tar)$|\.model$"
+    r"|(vocab|tokenizer|tokens_map|config|modules|safetensors\.index)\.json$|(vocab|merges|labels|classes)\.txt$"
+)
 _SQLITE: Final = b"SQLite format 3\0"
 
 
@@ -53,6 +58,8 @@ class Rules:
     ordinary_secrets: Sequence[str] = field(default=(), repr=False)
     uploads: Sequence[Path] = ()  # of the warm requests
     existing: Collection[str] = ()  # the project's own paths, to which a link may lead
+    named: Collection[str] = ()  # the names of the files that its code downloads
+    after_requests: bool = False
 
 
 class Selection(NamedTuple):
@@ -67,6 +74,7 @@ def select(added: Sequence[Added], rules: Rules) -> Selection:
     left_out = {one.path: why for one in added if (why := _why_not(one, rules))}
     files = [one for one in added if not one.is_folder and one.path not in left_out]
     left_out |= dict.fromkeys(_of_databases(files, {one.path for one in added if one.is_folder}), DATABASE)
+    left_out |= dict.fromkeys(_state_in_volume(files, rules), VOLUME)
     remaining = {one.path: one for one in added if one.path not in left_out}
     for link in files:
         if link.link and not _leads_to_a_file(link, remaining, rules.existing):
@@ -99,21 +107,15 @@ def is_within(path: str, places: Collection[str]) -> bool:
     return path in places or any(folder in places for folder in folders_above(path))
 
 
-def is_download(path: str) -> bool:
-    """Whether its name shows that it is one."""
-    return bool(_CACHE.search(path) or _WEIGHTS.search(path))
-
-
 def _why_not(one: Added, rules: Rules) -> str:
     if one.path.endswith((".incomplete", ".partial", ".part")):
         return UNFINISHED
-    if not _OF_A_REPOSITORY.search(one.path) and not _WEIGHTS.search(one.path):
+    if not _OF_A_REPOSITORY.search(one.path) and not WEIGHTS.search(one.path):
         for why, pattern in _BY_NAME.items():
             if pattern.search(one.path):
                 return why
-    if is_within(_without_journal(one.path), rules.volumes):
-        return VOLUME
-    if is_within(one.path, rules.declared_volumes) and not is_download(one.path):
+    is_unmounted = is_within(one.path, rules.declared_volumes) and not is_within(one.path, rules.volumes)
+    if is_unmounted and not is_download(one.path):
         return VOLUME
     if one.content is not None and any(filecmp.cmp(one.content, file, shallow=False) for file in rules.uploads):
         return "uploads of --warm"
@@ -130,7 +132,7 @@ def _has_secret(one: Added, rules: Rules) -> bool:
         return False
     if _is_hub_blob(one):
         return False
-    if _WEIGHTS.search(one.path):
+    if WEIGHTS.search(one.path):
         raise InvalidArgument(f"{one.path} has a secret's value, so it cannot be stored: fetch without that secret")
     return True
 
@@ -164,8 +166,28 @@ def _of_databases(files: Sequence[Added], new_folders: Collection[str]) -> list[
     return [one.path for one in files if is_within(_without_journal(one.path), places)]
 
 
+def _state_in_volume(files: Sequence[Added], rules: Rules) -> list[str]:
+    """A volume must not begin with the data of warm requests, or with files that belong to a
+    database. Where there may be such, only what is known as a download fills it."""
+    in_volume = [one for one in files if is_within(_without_journal(one.path), rules.volumes)]
+    databases = {one.path for one in in_volume if _is_database(next(one.pieces(), b""))}
+    if not databases and not rules.after_requests:
+        return []
+    paths = (one.path for one in in_volume)
+    return [path for path in paths if _without_journal(path) in databases or not _is_known_download(path, rules)]
+
+
+def _is_database(start: bytes) -> bool:
+    return start.startswith(_SQLITE) or is_duckdb(start)
+
+
+def _is_known_download(path: str, rules: Rules) -> bool:
+    is_named = posixpath.basename(path) in rules.named
+    return is_named or is_download(path) or bool(OF_A_LIBRARY.search(path) or _OF_A_MODEL.search(path))
+
+
 def _without_journal(path: str) -> str:
-    return re.sub(r"-(wal|shm|journal)$", "", path)
+    return re.sub(r"(-wal|-shm|-journal|\.wal)$", "", path)
 
 
 def _leads_to_a_file(link: Added, kept: dict[str, Added], existing: Collection[str]) -> bool:

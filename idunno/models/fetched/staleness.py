@@ -16,7 +16,7 @@ from idunno.models.builds.context import file_digest
 from idunno.models.fetched.fitting import hash_of
 
 MODULE_BYTES_READ: Final = 10**6
-_OF_A_LIBRARY: Final = re.compile(
+OF_A_LIBRARY: Final = re.compile(
     r"(^|/)((models|datasets|spaces)--[^/]+|huggingface|torch/hub|nltk_data|(site|dist)-packages|var/cache"
     r"|data-gym-cache|fastembed_cache|tfhub_modules)/|(^|/)CACHEDIR\.TAG$"
 )
@@ -33,7 +33,7 @@ _NAMES_AN_INPUT: Final = re.compile(r"(?i)model|weights|revision|data|docs|url")
 
 def app_files(fetched: Iterable[str]) -> list[str]:
     """Those outside the caches and settings of libraries."""
-    others = (path for path in fetched if not _OF_A_LIBRARY.search(path))
+    others = (path for path in fetched if not OF_A_LIBRARY.search(path))
     return sorted(path for path in others if _COMPUTED.search(path) or not _HIDDEN_FOLDER.search(path))
 
 

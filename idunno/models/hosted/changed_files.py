@@ -10,6 +10,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.hosted.companions import database_of, folder_advice, has_companions, marked
 from idunno.models.hosted.volumes import check_volume
 
 NAMES_SHOWN: Final = 5
@@ -40,15 +41,20 @@ def listed(files: Sequence[str]) -> str:
     return f"{shown} and more files" if len(files) > NAMES_SHOWN else shown
 
 
-def path_to_keep(file: str, working: str, home: str, has_code: Callable[[str], bool]) -> str:
+def path_to_keep(
+    file: str, working: str, home: str, has_code: Callable[[str], bool], *, is_duckdb: bool = False
+) -> str:
     """The path for a volume that keeps the file, and the others that the app writes beside it. All
-    arguments are absolute, as is the folder that `has_code` gets."""
+    arguments are absolute, as is the folder that `has_code` gets. A database that first needs a
+    folder is `marked`."""
     path = PurePosixPath(file)
     too_wide = {parent for one in (working, home, *_SYSTEM_FOLDERS) for parent in PurePosixPath(one, "file").parents}
     generated = [one for one in path.parents if one not in too_wide and _GENERATED.fullmatch(one.name)]
     folder = (generated[-1] if generated else path).parent
     if folder not in too_wide and not has_code(str(folder)):
         path = folder
+    elif is_duckdb or has_companions(file):
+        path = PurePosixPath(marked(file))
     if working != "/" and path.is_relative_to(working):
         return str(path.relative_to(working))
     return f"~/{path.relative_to(home)}" if home != "/" and path.is_relative_to(home) else str(path)
@@ -71,8 +77,22 @@ def is_within(path: str, volumes: Iterable[str]) -> bool:
     )
 
 
-def how_to_keep(model: str, paths: Iterable[str]) -> str:
+def how_to_keep(model: str, paths: Sequence[str]) -> str:
     """The remedy, with its command."""
+    databases = sorted({database_of(path) for path in paths if has_companions(path)})
+    others = [path for path in paths if not any(_belongs_to(path, one) for one in databases)]
+    commands = [_command_to_keep(model, others)] if others or not databases else []
+    return "; ".join([*commands, *map(folder_advice, databases)])
+
+
+def _belongs_to(path: str, database: str) -> bool:
+    """Chroma has a folder for each collection."""
+    folder = PurePosixPath(path).parent
+    is_collection = folder.parent == PurePosixPath(database).parent and _GENERATED.fullmatch(folder.name)
+    return database_of(path) == database or bool(is_collection)
+
+
+def _command_to_keep(model: str, paths: Iterable[str]) -> str:
     chosen: list[str] = []
     for path in sorted(filter(_is_valid, paths)):  # a folder comes before its files
         if not is_within(path, chosen):

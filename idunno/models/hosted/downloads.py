@@ -37,6 +37,8 @@ _OF_DOWNLOADS: Final = re.compile(
     r"|openaipublic\.(azureedge|blob\.core\.windows)\.net|chroma-onnx-models\.s3\.amazonaws\.com"
     r"|drive\.(usercontent\.)?google\.com|paddle[\w-]*\.bj\.bcebos\.com|(www\.)?modelscope\.cn|zenodo\.org"
 )
+_CACHE: Final = re.compile(r"(^|/)(\.cache|nltk_data|(site|dist)-packages|\.keras|\.EasyOCR|(models|datasets)--[^/]+)/")
+WEIGHTS: Final = re.compile(r"\.(pth?|onnx|safetensors|gguf|h5|keras|ckpt|tflite|pb|pdiparams)$|model[^/]*\.bin$")
 _OF_TELEMETRY: Final = re.compile(
     r"api\.gradio\.app|checkip\.amazonaws\.com|data\.streamlit\.io|[\w.]+\.posthog\.com|www\.google-analytics\.com"
     r"|pypi\.org|one\.one\.one\.one|dns\.google"
@@ -47,6 +49,11 @@ def offline_variables(index: bytes = b"") -> dict[str, str]:
     """The defaults for a version with fetched files. `index`: theirs, if they are in an image."""
     probed = [host for host, path in _PROBED_FOR.items() if path in index]
     return {OFFLINE_VARIABLE: "1", FETCHED_VARIABLE: ",".join(probed) or "1"}
+
+
+def is_download(path: str) -> bool:
+    """Whether a file's name shows that it is one."""
+    return bool(_CACHE.search(path) or WEIGHTS.search(path))
 
 
 def is_download_host(host: str) -> bool:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.hosted.changed_files import is_data
+from idunno.models.hosted.companions import has_companions
 from idunno.models.hosted.volumes import check_volume, normal_path
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.needs.code import BY_FILE, Call, Code
@@ -19,7 +20,7 @@ from idunno.models.projects.folder import joined
 
 PATHS_MAX: Final = 8
 _CHANGES_ROWS: Final = re.compile(r"(?is)\s*((insert|replace)( or \w+)? into|update \w+\s+set|delete from)\s")
-_SQLITE_URL: Final = re.compile(r"sqlite(?:\+\w+)?:///([^?]+)")
+_FILE_URL: Final = re.compile(r"(?:sqlite|duckdb)(?:\+\w+)?:///([^?]+)")
 _ADDS_VECTORS: Final = r".*\.(add|upsert|insert|(add|from)_(documents|texts)|upload_\w+|create_table)"
 _OPENS_STORE: Final = r"chromadb\.PersistentClient|lancedb\.connect"
 _LISTS_FOLDER: Final = r"os\.(listdir|scandir|walk)|.*(send_from_directory|Directory(Loader|Reader))"
@@ -34,17 +35,19 @@ class KeptPath(NamedTuple):
     path: str
     file: str
     obstacle: str = ""  # why a volume there would harm the app
+    needs_folder: bool = False  # it is a database with files beside it
 
 
 def kept_paths(code: Code, directory: str) -> list[KeptPath]:
     """Relative to the app's working directory, which is `directory` in the project."""
-    paths: dict[str, str] = {}
-    for written, file, _ in (*_databases(code), *_vector_stores(code), *_own_files(code)):
-        if path := _volume_for(code, written, directory):
-            paths.setdefault(path, file)
-    folders = [path for path in paths if path.endswith("/") and not _obstacle(code, path, directory)]
+    paths: dict[str, KeptPath] = {}
+    for written in (*_databases(code), *_vector_stores(code), *_own_files(code)):
+        if path := _volume_for(code, written.path, directory):
+            needs_folder = not path.endswith("/") and (written.needs_folder or has_companions(path))
+            paths.setdefault(path, KeptPath(path, written.file, _obstacle(code, path, directory), needs_folder))
+    folders = [path for path in paths if path.endswith("/") and not paths[path].obstacle]
     outermost = [path for path in paths if not any(path.startswith(one) for one in folders if one != path)]
-    return [KeptPath(path, paths[path], _obstacle(code, path, directory)) for path in sorted(outermost)[:PATHS_MAX]]
+    return [paths[path] for path in sorted(outermost)[:PATHS_MAX]]
 
 
 def _obstacle(code: Code, path: str, directory: str) -> str:
@@ -94,18 +97,20 @@ def _files_in(code: Code, folder: str) -> list[str]:
 
 
 def _databases(code: Code) -> Iterator[KeptPath]:
-    statements = (one for call in code.later_calls(r".*\.execute\w*") for one in code.patterns(call.argument(0)))
+    statements = (one for call in code.later_calls(r".*\.(execute\w*|sql)") for one in code.patterns(call.argument(0)))
     if not (
         any(map(_CHANGES_ROWS.match, statements)) or code.later_calls(r"(?i).*(session|db)\.add(_all)?|.*\.to_sql")
     ):
         return
     for call in code.calls(r"(sqlite3|aiosqlite|duckdb)\.connect"):
-        yield from (KeptPath(path, call.file) for path in code.strings(call.argument(0, "database")))
+        for path in code.strings(call.argument(0, "database")):
+            yield KeptPath(path, call.file, needs_folder=call.name == "duckdb.connect")
     for file, tree in code.trees.items():
         texts = (node for node in ast.walk(tree) if isinstance(node, ast.Constant | ast.JoinedStr | ast.BinOp))
-        for url in (found for node in texts for text in code.strings(node) if (found := _SQLITE_URL.match(text))):
-            is_in_instance = code.importers("flask_sqlalchemy") and not code.has(url[1], file)
-            yield KeptPath(posixpath.join("instance" if is_in_instance else "", url[1]), file)
+        for url in (found for node in texts for text in code.strings(node) if (found := _FILE_URL.match(text))):
+            is_duckdb = url[0].startswith("duckdb")
+            is_in_instance = not is_duckdb and code.importers("flask_sqlalchemy") and not code.has(url[1], file)
+            yield KeptPath(posixpath.join("instance" if is_in_instance else "", url[1]), file, needs_folder=is_duckdb)
 
 
 def _vector_stores(code: Code) -> Iterator[KeptPath]:

@@ -7,6 +7,7 @@ model is refused if a bug in its code fails all of them (code_errors.py).
 from __future__ import annotations
 
 import io
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -82,7 +83,11 @@ def _with_databases(signature: Signature, folder: Path) -> Signature:
     if not names:
         return signature
     warning = f"each process has its own {some_of(names)}, and what it writes there is lost when it ends"
-    paths = [path_to_keep(str(path), str(Path.cwd()), str(folder.parent), has_sources) for path in databases]
+    working, home, has_duckdb = str(Path.cwd()), str(folder.parent), "duckdb" in sys.modules
+    paths = [
+        path_to_keep(str(path), working, home, has_sources, is_duckdb=has_duckdb and path.suffix == ".db")
+        for path in databases
+    ]
     return replace(signature, warnings=(*signature.warnings, f"{warning}: {how_to_keep('NAME', paths)}"))
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, TypeVar
 
 from idunno.models.hosted.changed_files import has_sources, is_data, path_to_keep
+from idunno.models.hosted.companions import is_duckdb_file
 from idunno.sandbox.child import namespaces
 from idunno.sandbox.child.container_usage import CHANGES_MAX, Change, Usage, UsageFile
 from idunno.sandbox.containers.stopping import ENDED
@@ -135,7 +136,8 @@ class Meter:
             return is_home or has_sources(f"{self._first}/root{folder}")
 
         for one in changes:
-            yield one._replace(to_keep=path_to_keep(one.path.removesuffix("-wal"), self._working, "/", has_code))
+            file, is_duckdb = one.path.removesuffix("-wal"), is_duckdb_file(f"{self._first}/root{one.path}")
+            yield one._replace(to_keep=path_to_keep(file, self._working, "/", has_code, is_duckdb=is_duckdb))
 
     def _written(self) -> Iterator[tuple[str, os.stat_result]]:
         """By their paths in the container. `fwalk` follows no link that replaces a folder."""

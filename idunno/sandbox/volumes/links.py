@@ -8,7 +8,7 @@ import errno
 import os
 import shutil
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any
@@ -20,8 +20,8 @@ from idunno.sandbox.volumes.places import Places, code_refusal, remove
 
 def link_paths(top: Path, paths: Sequence[str], working: Path, home: Path, code: Sequence[Path]) -> dict[Path, Path]:
     """Returns the target of each link. `code`: what no path may contain. Raises OSError."""
-    places = Places(top, partial(refusals.warn, str(home)), follows=Path.exists)  # a project's large files are links
-    located = {_locate(path, places, working, home): path for path in paths}
+    places = Places(top, partial(refusals.warn, str(home)), follows=lambda link: _leads_out(link, located))
+    located: dict[Path, str] = {_locate(path, places, working, home): path for path in paths}
     links: dict[Path, Path] = {}
     for link, path in sorted(located.items()):
         if any(one.is_relative_to(link) for one in (working, *code)):
@@ -35,6 +35,12 @@ def link_paths(top: Path, paths: Sequence[str], working: Path, home: Path, code:
         remove(link)
         link.symlink_to(links[link])
     return links
+
+
+def _leads_out(link: Path, paths: Iterable[Path]) -> bool:
+    """Large files are such links. Those within a hub's cache stay links, or it would double."""
+    target = Path(os.path.normpath(link.parent / link.readlink()))
+    return link.exists() and not any(link.is_relative_to(one) and target.is_relative_to(one) for one in paths)
 
 
 def _locate(path: str, places: Places, working: Path, home: Path) -> Path:

@@ -19,6 +19,7 @@ from idunno.ipc import refusals
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.ipc.masking import Mask
 from idunno.models.hosted.changed_files import NAMES_SHOWN, has_sources, how_to_keep, is_data, listed, path_to_keep
+from idunno.models.hosted.companions import is_duckdb_file
 from idunno.models.kinds.run_files import RunFiles
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.sandboxes import ContainerFiles, Sandbox
@@ -109,7 +110,8 @@ class OwnFolder:
             directory = RunFiles.in_folder(Path(self._original)).launch.directory if self._original else ""
         except InvalidArgument:  # its load has reported that
             directory = ""
-        return path_to_keep(file, str(Path(self._path, WORKING_FOLDER, directory)), self._path, has_sources)
+        working = str(Path(self._path, WORKING_FOLDER, directory))
+        return path_to_keep(file, working, self._path, has_sources, is_duckdb=is_duckdb_file(file))
 
     def _shown(self, name: str) -> str:
         """The path as the model's owner knows it."""

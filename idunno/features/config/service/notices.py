@@ -13,6 +13,7 @@ from idunno.coordinator.state_machine.schema.configs import SetConfig
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of, has_one_process
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.config.api import ConfigChanged
+from idunno.models.hosted.companions import folder_advice, has_companions
 from idunno.models.hosted.config import ModelConfig, entries, without
 from idunno.models.hosted.variables import READ_AT_START
 from idunno.models.hosted.web import WEB
@@ -46,6 +47,7 @@ def notices(machine: MachineState, command: SetConfig, before: ModelConfig, user
         notes.append(
             f"with a volume, {model} has one process, and is down while its worker is: see `idunno docs volumes`"
         )
+    warnings += map(folder_advice, filter(has_companions, given.volumes))
     if given.volume_size and not machine.configs.of(model).volumes:
         warnings.append("the size has no effect until `--volume PATH` names what to keep")
     if given.for_code:

@@ -32,7 +32,7 @@ def test_caches_are_kept_with_their_links_and_the_apps_state_is_not(file):
     others = list(map(file, ["tmp/hf/token", "app/a.log", "tmp/tmpab12cd34.wav", "app/data/a", "declared/a.txt"]))
     others += [Added("app/db"), file("app/db/chroma.sqlite3", b"SQLite format 3\0"), file("app/db/1/header.bin")]
     others += [Added("app/link", link="/tmp/hf/token"), Added("app/empty"), file("app/upload.jpg", b"photo")]
-    rules = Rules(["app/data"], ["declared"], uploads=[file("a.jpg", b"photo").content])
+    rules = Rules(["app/data"], ["declared"], uploads=[file("a.jpg", b"photo").content], after_requests=True)
     assert select([*others, *kept], rules).kept == kept
 
 
@@ -45,10 +45,19 @@ def test_a_secret_is_found_across_pieces_but_not_in_the_hubs_vocabulary(file):
         select([file("w.pt", b"password")], rules)
 
 
-@pytest.mark.parametrize(("path", "warning"), [("data/w.pt", "volume"), (f"{HUB}/blobs/1.incomplete", "not finished")])
-def test_a_download_that_is_left_out_gets_a_warning(file, path, warning):
+def test_a_volume_gets_the_downloads_but_no_state(file):
+    downloads, other = list(map(file, ["data/w.pt", "data/vocab.txt", "data/cities.csv"])), file("data/labels.json")
+    database = [file("data/.cache/a.db", b"12345678DUCK"), file("data/.cache/a.db.wal")]
+    named = ["cities.csv"]
+    assert select([*downloads, other], Rules(["data"], ["data"])).kept == [*downloads, other]
+    assert select([*downloads, other], Rules(["data"], named=named, after_requests=True)).kept == downloads
+    assert select([*downloads, other, *database], Rules(["data"], named=named)).kept == downloads
+
+
+def test_a_download_that_is_left_out_gets_a_warning(file):
+    path = f"{HUB}/blobs/1.incomplete"
     (text,) = listing.left_out_warnings(select([file(path)], Rules(["data"])).left_out, Index(is_container=True))
-    assert warning in text
+    assert "not finished" in text
 
 
 @pytest.mark.parametrize("limit", ["FETCHED_BYTES_MAX", "FETCHED_FILES_MAX"])

@@ -306,3 +306,9 @@ def test_an_own_dockerfile_without_the_apps_program_gets_a_warning(step):
     write_files(Path(), APP | {"app.py": FLASK + READS, "Dockerfile": IMAGE + step})
     plan = dry_run(DeployRequest("rag", ".", project=ProjectOptions(container=True)), ".")
     assert any("tesseract-ocr" in line for line in plan.warnings) == (not step)
+
+
+@pytest.mark.parametrize(("file", "path", "needs_folder"), [("a.db", "a.db", True), ("data/a.db", "data/", False)])
+def test_duckdb_needs_a_folder(file, path, needs_folder):
+    (kept,) = kept_paths(code_of(INSERTS.format(repr(file)).replace("sqlite3", "duckdb"), []), "")
+    assert (kept.path, kept.needs_folder) == (path, needs_folder)

@@ -78,3 +78,33 @@ def test_a_wider_path_brings_a_journal_only_with_its_database(top, data):
     for name in ("a.db-wal", "c.db", "c.db-wal"):
         (data / name).touch()
     assert sorted(os.listdir(Places(top, print).prepare("data", data).path)) == ["a.db", "b.txt", "c.db", "c.db-wal"]
+
+
+@pytest.mark.parametrize(("written", "added"), [([], ["a.db", "b.txt", "bert"]), (["rows"], ["bert"])])
+def test_downloads_arrive_after_a_start_that_lacked_them(top, data, written, added):
+    place = Places(top, print).prepare("data", data / "none").path
+    for name in written:
+        (place / name).touch()
+    (data / "bert").mkdir()
+    for name in ("config.json", "w.pt"):
+        (data / "bert" / name).write_text("fetched")
+    Places(top, print).prepare("data", data)
+    assert sorted(os.listdir(place)) == [*added, *written]
+    assert sorted(os.listdir(place / "bert")) == ["config.json", "w.pt"]
+
+
+def test_a_fill_has_each_file_of_a_cache_once(top, data, tmp_path):
+    (tmp_path / "large").write_text("weights")
+    (data / "blob").symlink_to(tmp_path / "large")
+    (data / "w.pt").symlink_to("blob")
+    link_paths(top, ["~/data"], data.parent, data.parent, [])
+    (tmp_path / "large").unlink()
+    assert (data / "w.pt").is_symlink()
+    assert (data / "w.pt").read_text() == "weights"
+
+
+def test_a_duckdb_file_as_a_path_gets_a_warning(top, data):
+    warnings = []
+    (data / "a.db").write_bytes(b"12345678DUCK")
+    Places(top, warnings.append).prepare("a.db", data / "a.db")
+    assert "db/a.db" in warnings[0]

@@ -1,0 +1,56 @@
+"""Databases that keep files beside their own, so that only a folder is a safe path of a volume.
+
+SQLite is none: it follows the volume's link, and keeps its journal beside the target.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import stat
+from typing import Final
+
+_MARK: Final = "{,.*}"
+"""After the path of such a database. The comma keeps clients of 0.6.0 from advising that path."""
+_JOURNAL: Final = ".wal"
+_CHROMA: Final = "chroma.sqlite3"
+_HEADER_BYTES: Final = 12
+
+
+def has_companions(path: str) -> bool:
+    """Whether the name shows such a database, or its journal."""
+    return path.endswith((_MARK, _JOURNAL, ".duckdb", ".ddb")) or posixpath.basename(path) == _CHROMA
+
+
+def marked(path: str) -> str:
+    """For a database whose name need not show it."""
+    return database_of(path) + _MARK
+
+
+def database_of(path: str) -> str:
+    return path.removesuffix(_MARK).removesuffix(_JOURNAL)
+
+
+def is_duckdb(start: bytes) -> bool:
+    return start[8:_HEADER_BYTES] == b"DUCK"
+
+
+def is_duckdb_file(path: str) -> bool:
+    """A process that has the file open must not call this, since it would lose its locks."""
+    try:
+        if not stat.S_ISREG(os.lstat(path).st_mode):
+            return False
+        with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+            return is_duckdb(os.pread(file.fileno(), _HEADER_BYTES, 0))
+    except OSError:  # the app has removed it
+        return False
+
+
+def folder_advice(path: str) -> str:
+    """It has no whole command, since that would keep nothing until the app has changed."""
+    database = database_of(path)
+    return (
+        f"{database} keeps part of its data in files beside it, which a volume of that file would lose; "
+        f"make the app keep it in a folder of its own, such as db/{posixpath.basename(database)}, "
+        "and name that folder with `--volume DIR`"
+    )
