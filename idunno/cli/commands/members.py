@@ -177,7 +177,8 @@ def _status_page(response: StatusResponse) -> None:
 
 @command("leave", section=Section.CLUSTER, brief="decommission a node", example="idunno leave n3")
 @click.argument("name", type=NODE, metavar="[NODE]", required=False)
-def leave(name: str | None) -> None:
+@click.option("--yes", is_flag=True, help="Do not ask before a move that changes an app's paths.")
+def leave(name: str | None, *, yes: bool) -> None:
     """Decommission NODE (default: the node whose directory is given with --cluster). Its copies are
     moved to other nodes first."""
     # Unless WHERE is the directory of one node, its node would be whichever responds first.
@@ -188,7 +189,10 @@ def leave(name: str | None) -> None:
     async def body(cluster: Cluster) -> GoneNode:
         import asyncio
 
+        from idunno.features.volumes.path_consent import confirm_leave
+
         going = name if name is not None else (await cluster.status()).node
+        await confirm_leave(cluster, going, yes=yes)
         leaving = asyncio.create_task(cluster.leave(going))
         await asyncio.wait([leaving], timeout=REFUSED_S)
         if not leaving.done():

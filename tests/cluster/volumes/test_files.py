@@ -31,6 +31,7 @@ STEPS = {
     "read": lambda _: [os.path.exists("state.json") and open("state.json").read(), *sorted(os.listdir("index"))],
     "fill": lambda _: open("index/large", "wb").write(bytes(2_000_000)),
     "reset": reset,
+    "paths": lambda _: [__file__, os.path.expanduser("~"), os.path.realpath("index")],
 }
 """
 
@@ -53,6 +54,8 @@ def test_files_last_through_failures_and_the_size_limit(tmp_path):
         client.set_config("m", volumes=["index", "state.json"], volume_size="1MB")
         assert "[False, 'seed.txt']" in call("read")
         call("kept")
+        paths = call("paths")
+        assert "/volumes/" not in paths
         assert "discarded" not in cluster.command("models", "m")
 
         (project / "index/seed.txt").write_text("newer")
@@ -71,6 +74,7 @@ def test_files_last_through_failures_and_the_size_limit(tmp_path):
         call("native")
         client.restart("m")
         assert "['native']" in call("read")
+        assert call("paths") == paths
 
         client.undeploy("m", delete_volume=True)
         until(lambda: not os.listdir(cluster.directory / "n1/volumes"), "the removal of the folder")

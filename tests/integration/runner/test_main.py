@@ -26,6 +26,7 @@ from idunno.ipc.spawn import child_environment, ending
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.main import ModelRunner, ServeLoop
 from idunno.sandbox.host.limits import Limits
+from idunno.sandbox.host.process_folders import ProcessFolders
 from idunno.sandbox.host.sandboxes import Pipes, Sandbox, Sandboxes
 from idunno.worker.child import process as model_process
 from idunno.worker.child.factory import ChildFactory
@@ -351,7 +352,7 @@ async def scripted(code: str, folder: Path) -> ChildRunner:
         lambda: Pipes(loop), sys.executable, "-c", f"import os, struct, sys, time\n{code}", start_new_session=True
     )
     (folder / "box" / "own").mkdir(parents=True)
-    return ChildRunner(Sandbox(str(folder / "box"), transport, pipes, Limits()))
+    return ChildRunner(Sandbox(ProcessFolders(str(folder)).new(), transport, pipes, Limits()))
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ async def test_external_data_is_copied_only_for_code_that_has_the_package_onnx(t
     (tmp_path / "model/part").mkdir(parents=True)
     onnx.save(model, tmp_path / "model/part/m.onnx", save_as_external_data=True, location="weights")
     (tmp_path / ("onnx" if has_onnx else "other")).mkdir()
-    files = SharedFiles(SimpleNamespace(own="", given=str(tmp_path / "given"), path=[str(tmp_path)]))
+    files = SharedFiles(SimpleNamespace(own="", volume=None, given=str(tmp_path / "given"), path=[str(tmp_path)]))
     shared = Path(await files.share_model(str(tmp_path / "model"), runs_code=runs_code), "part")
     links = {path.name: path.stat().st_nlink for path in shared.iterdir()}
     assert links == {"m.onnx": 2, "weights": 1 if runs_code and has_onnx else 2}

@@ -1,0 +1,51 @@
+"""The RPCs that tell whether a move changes the absolute paths of an app in the sandbox."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Method, Role
+
+
+class PlannedMove(msgspec.Struct, frozen=True):
+    model: str
+    node: str = ""  # "": the scheduler chooses
+
+
+class PathChange(msgspec.Struct, frozen=True):
+    warning: str = ""  # "": the paths stay
+
+
+class PathBase(msgspec.Struct, frozen=True):
+    """What an app's paths depend on, on one node."""
+
+    directory: str
+    has_epoch: bool = False  # its resolved paths have, since 0.6.0 made its folder
+
+
+PATH_CHANGE: Final = Method("volume.path-change", PlannedMove, PathChange, Role.USER, provisional=True)
+PATH_BASE: Final = Method("volume.path-base", ByModel, PathBase, Role.NODE, provisional=True)
+
+
+def path_warning(model: str, old: PathBase | None, targets: dict[str, PathBase | None]) -> str:
+    """`targets`: the nodes that may get the volume, by their names. None: a node has not told."""
+    alike = sorted(name for name, new in targets.items() if old and new and new.directory == old.directory)
+    if not targets:
+        return ""
+    if old is not None and old.has_epoch:
+        when = "may break once, since its volume is of release 0.6.0"
+    elif len(alike) == len(targets):
+        return ""
+    elif alike:
+        when = f"break, unless it moves to a node with the same directory, such as {alike[0]}"
+    elif old is None or None in targets.values():
+        when = "break, unless the old and the new node have the same directory, and a release after 0.6.0"
+    else:
+        when = "break, since the new node has another directory"
+    return (
+        f"{model} runs in the sandbox, and any absolute paths that it has stored {when}; its files stay. "
+        "For paths that are the same on every node, deploy it with `--container`, or store relative ones"
+    )
