@@ -70,9 +70,13 @@ def put(name: str, folder: Path, yes: bool) -> None:
 @volume.command("move", example="idunno volume move notes n2")
 @click.argument("name", type=MODEL)
 @click.argument("node", type=NODE, required=False)
-def move(name: str, node: str | None) -> None:
+@click.option("--yes", is_flag=True, help="Do not ask before a move that changes the app's paths.")
+def move(name: str, node: str | None, yes: bool) -> None:
     """Move NAME with its volume to NODE, or to any other worker. No write is lost, and requests
     wait."""
+    from idunno.features.volumes.path_consent import confirm_move
+
+    work(lambda cluster: confirm_move(cluster, name, node or "", yes=yes))
     info = work(lambda cluster: cluster.move_volume(name, node))
     result(info, f"the volume of {name} is on {info.node}")
 
@@ -89,6 +93,7 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
     """
     from idunno.features.volumes.api import HELD_STATES
     from idunno.features.volumes.client.notices import warn_if_marked
+    from idunno.features.volumes.path_consent import warn_of_paths
 
     is_held = work(lambda cluster: cluster.volume(name)).state in HELD_STATES
     options = {"overwrite": is_held, "rollback": rollback}
@@ -99,6 +104,7 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
         _confirm(f"replace all files of {name} with {in_words(planned)}", yes=yes)
     else:
         note(f"{name} starts from {in_words(planned)}; whatever it wrote after that is lost")
+        work(lambda cluster: warn_of_paths(cluster, name))
         if can_ask() and not yes:
             agree(f"Restore the volume of {name}?")
         note("this waits up to 35 s, until a removed node can no longer run the app")
