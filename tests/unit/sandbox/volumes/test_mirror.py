@@ -173,6 +173,18 @@ def test_the_mirror_equals_the_files_after_any_changes_and_deaths(top, monkeypat
             assert by_digest.setdefault(local.digest(), files) == files
 
 
+def test_a_folder_that_comes_back_after_an_unsaved_update_is_mirrored_again(top, monkeypatch):
+    monkeypatch.setattr(mirror, "RECENT_NS", -(10**9))
+    (top / "a").write_text("first")
+    updated(top)
+    aside = top.rename(top.with_name("aside"))
+    top.mkdir()
+    (top / "a").write_text("other")
+    Mirror(top.with_name("mirror")).update(top, None)
+    (top / "a").unlink()
+    assert b"first" in whole(updated(aside.rename(top)).content()).values()
+
+
 CHANGES = {
     "a write": lambda top: write(top / "data/a", 10**6, b"row"),
     "an append": lambda top: write(top / "data/a", len(DATA), b"row"),
