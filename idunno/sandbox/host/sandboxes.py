@@ -323,7 +323,7 @@ class Sandboxes:
                 plan = container.added_to(
                     plan, image, volume, min(memory_limit or limits.memory_bytes, limits.memory_bytes)
                 )
-            inherited = (*inherited, container.usage.descriptor)
+                inherited = (*inherited, container.usage.descriptor)
             supervisor = supervise_connects() if plan.ports and self._is_confined else None
             if supervisor is not None:
                 plan, inherited = plan._replace(supervisor=supervisor.fileno()), (*inherited, supervisor.fileno())
