@@ -42,6 +42,7 @@ from idunno.features.replay.service import ReplayService
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.secrets.service.handlers import SecretService
 from idunno.features.secrets.service.key_ring import KeyRing
+from idunno.features.stops.service import StopService
 from idunno.features.streams.service.handlers import StreamService
 from idunno.features.volumes.service.arrivals import Arrivals
 from idunno.features.volumes.service.handlers import VolumeService
@@ -293,6 +294,7 @@ class Parts:
         )
         replays = ReplayService(self.context)
         RefusalService(self.context)
+        StopService(self.context)
         serve_parts(self.context)
         self._make_datasets(stored)
         self.secret_keys = KeyRing(self.context)

@@ -83,6 +83,7 @@ from idunno.ipc.sample_page import SamplePage
 from idunno.jobs.datasets.pieces import Scoring
 from idunno.models import model_toml, objects
 from idunno.models.hosted.execution import ModelPart
+from idunno.models.hosted.stopping import EXIT_WORK_CUT
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import import_object, kind
 from idunno.models.kinds.run_files import RunFiles
@@ -110,6 +111,7 @@ from idunno.runner.jobs.turns import Turns
 from idunno.runner.load import import_libraries, load_model
 from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.spinning import Spinner
+from idunno.runner.stop.ending import ENDING
 from idunno.runner.watchdog import Watchdog
 from idunno.runner.web import main_thread
 from idunno.sandbox.child.launcher import HAS_CONTAINER, PACKAGES
@@ -155,6 +157,7 @@ class ModelRunner:
         self._loaded: Load
         self._early_imports: EarlyImports | None = None
         self.on_web_app: Callable[[WebApp], None] = lambda app: None
+        self.close_requests: Callable[[], bool] = lambda: False  # as WebServer.close
         self.on_mismatch: Callable[[], None] = lambda: None
         self.on_parts: Callable[[list[ModelPart]], None] | None = None
 
@@ -261,7 +264,7 @@ class ModelRunner:
         return Splits(self._tasks)
 
     def _load(self, request: Load) -> Loaded:
-        asked_s = time.monotonic()
+        asked_s, ENDING.folder = time.monotonic(), request.folder
         variables = _container_variables(request)
         if variables is None and request.volume:
             from idunno.runner.volume import link_volume  # few models need it
@@ -515,6 +518,7 @@ def _serve_web(work: ServeLoop, runner: ModelRunner, packets: Packets, activity:
     sys.setswitchinterval(WEB_GIL_SWITCH_S)
     gc.set_threshold(*WEB_GC_THRESHOLDS)
     server = WebServer(app, packets, activity, runner.model().context(observer=runner.observer), runner.streaks)
+    runner.close_requests = server.close
     work.open(RequestHandler(server, runner.model, activity, runner.observer, runner.streaks))
 
     def is_busy() -> bool:
@@ -576,11 +580,16 @@ def main() -> None:
     def serve_app(load: Load) -> None:
         for request in chain([load], requests):
             respond(request)
+        if runner.close_requests():
+            ENDING.status = EXIT_WORK_CUT
         if runner.web is not None:
             runner.web.close()
+        ENDING.begin()  # if the app has not started
 
-    for request in (requests := work.requests()):
-        if isinstance(request, Load) and request.runtime == WEB:
-            main_thread.lend_during(partial(serve_app, request))
-        else:
-            respond(request)
+    with ENDING.armed():
+        for request in (requests := work.requests()):
+            if isinstance(request, Load) and request.runtime == WEB:
+                main_thread.lend_during(partial(serve_app, request))
+            else:
+                respond(request)
+        ENDING.begin()

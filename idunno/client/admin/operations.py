@@ -239,7 +239,10 @@ class Operations(Base):
 
         >>> (await cluster.leave("n3")).text
         """
-        return await self._call(NODE_LEAVE, LeaveNode(node, new_request()), self._deadline(LEAVE_S))
+        from idunno.features.stops.client import reporting_kills
+
+        async with reporting_kills(self, "", log.warning):
+            return await self._call(NODE_LEAVE, LeaveNode(node, new_request()), self._deadline(LEAVE_S))
 
     async def remove(self, node: str) -> GoneNode:
         """Remove a node that is permanently down from the cluster.

@@ -227,9 +227,11 @@ class Models(Base):
         >>> await cluster.restart("churn")
         """
         from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.stops.client import reporting_kills
 
         await warn_of_changed_files(self, model, log.warning)
-        return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
+        async with reporting_kills(self, model, log.warning):
+            return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
 
     async def rollback(self, model: str, to: int | None = None) -> ModelInfo:
         """Roll back to the previous version, or to version `to`, and wait until it serves.
@@ -242,6 +244,7 @@ class Models(Base):
         """
         from idunno.client.deploy.waiting import until_deployed
         from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.stops.client import reporting_kills
         from idunno.features.volumes.client.notices import explaining_files
 
         deadline = self._deadline(DEPLOY_S)
@@ -252,6 +255,7 @@ class Models(Base):
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         async with (
             explaining_files(self, model, info.version),
+            reporting_kills(self, model, log.warning, deadline),
             reporting_setup(self.session, model, info.version, deadline, log.info, log.warning, ()),
         ):
             info = await until_deployed(self, info, deadline, None)
@@ -270,13 +274,15 @@ class Models(Base):
         """
         from idunno.client.deploy.waiting import until_deployed
         from idunno.features.refusals.client import warn_of_changed_files
+        from idunno.features.stops.client import reporting_kills
 
         deadline = self._deadline(DEPLOY_S)
         owner = await owner_of(self, model)
         if percent == 100:
             await warn_of_changed_files(self, model, log.warning)
         info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
-        info = await until_deployed(self, info, deadline, None)
+        async with reporting_kills(self, model, log.warning, deadline):
+            info = await until_deployed(self, info, deadline, None)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner, is_later=percent < 100))
         return info

@@ -24,7 +24,8 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.secrets import SecretRecord, holder_of, name_holder
 from idunno.coordinator.state_machine.volume_changes import check_first_path, confine_to_holder
-from idunno.models.hosted.config import ModelConfig, changed, normal_host
+from idunno.models.hosted.config import ModelConfig, changed, names_stop_timeout, normal_host
+from idunno.models.hosted.stopping import STOP_TIMEOUT_SINCE
 from idunno.wire.calls import Actor, Role
 
 CLAIMS_MAX: Final = 1_000
@@ -38,6 +39,8 @@ def _set_config(machine: MachineState, command: SetConfig, caller: Caller) -> Do
 
 
 def _change(machine: MachineState, command: SetConfig, actor: Actor) -> Done:
+    if names_stop_timeout(command.given, command.unset):
+        machine.roster.require_version(STOP_TIMEOUT_SINCE, "a stop timeout")
     model, old = command.model, machine.configs.record(command.model)
     config = changed(old.config, command.given, command.unset)
     secrets = _new_secrets(machine, command, actor)

@@ -33,6 +33,7 @@ class _Changes(TypedDict, total=False):
     keep_logs: bool
     volumes: tuple[str, ...]
     volume_size: str
+    stop_timeout: int
     unset: tuple[str, ...]
 
 
@@ -65,6 +66,12 @@ class _Changes(TypedDict, total=False):
     "--volume", "volumes", metavar="PATH", help="Keep this folder or file of the app through deploys. May be repeated."
 )
 @click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of those files together. Default: 10GB.")
+@click.option(
+    "--stop-timeout",
+    type=Count(min=1),
+    metavar="SECONDS",
+    help="The time for a process's shutdown, up to 1800. Default: 30, or 120 with a volume.",
+)
 @repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")
 def config(model: str, **options: Unpack[_Changes]) -> None:
     """Show or change the settings of the model NAME, which outlast its deploys.

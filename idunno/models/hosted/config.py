@@ -18,6 +18,7 @@ from idunno.base.text import some_of
 from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.sizes import exact_size, size_in
+from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
 from idunno.models.hosted.variables import checked_variables
 from idunno.models.hosted.volumes import SIZE_DEFAULT, check_volume, normal_path
 
@@ -48,6 +49,7 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     keep_logs: bool = False  # its log is written to the workers' disks
     volumes: tuple[str, ...] = ()  # the folders and files that outlast its processes and versions
     volume_size: int = 0  # their limit together, in bytes
+    stop_timeout: int = 0  # the seconds between the signal to stop and a kill
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG
@@ -110,6 +112,11 @@ def changed(config: ModelConfig, given: ModelConfig, unset: Iterable[str] = ()) 
     return checked(ModelConfig(**merged))
 
 
+def names_stop_timeout(given: ModelConfig, unset: Iterable[str] = ()) -> bool:
+    """Whether a change needs STOP_TIMEOUT_SINCE."""
+    return bool(given.stop_timeout or {"stop_timeout", KEYS["stop_timeout"]}.intersection(unset))
+
+
 def _merged(old: Any, new: Any) -> Any:
     if isinstance(old, dict):
         return dict(sorted((old | new).items()))
@@ -146,6 +153,8 @@ def checked(config: ModelConfig) -> ModelConfig:
     checked_ports(config.network)
     if config.memory and not MEMORY_MIN <= config.memory <= MEMORY_MAX:
         raise InvalidArgument(f"{config.memory:,} bytes are no memory limit: write a size such as 2GB or 512MB")
+    if not 0 <= config.stop_timeout <= STOP_TIMEOUT_MAX_S:
+        raise InvalidArgument(f"{config.stop_timeout} is no stop timeout: give 1 to {STOP_TIMEOUT_MAX_S} seconds")
     _check_counts(config.counts)
     check_volume(config.volumes, config.volume_size)
     if config.volumes and config.counts.ask_for_several:

@@ -22,8 +22,6 @@ ROW_BYTES_MAX: Final = 1024 * 1024
 THREADS_MAX: Final = REQUESTS_MAX
 WSGI_THREADS: Final = 40
 """Where the app's own server sets no limit. FastAPI has as many for its `def` routes."""
-SHUTDOWN_S: Final = 5.0
-"""The time for an app's shutdown handlers."""
 NO_ROUTE: Final = "this web app takes no rows: call it below /web/, or deploy it with `--route PATH`"
 
 Headers: TypeAlias = list[tuple[bytes, bytes]]

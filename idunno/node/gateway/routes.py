@@ -22,6 +22,7 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, deploye
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.gateway.inference.core.request import ModelRoute
+from idunno.models.hosted.stopping import WORK_S, stop_timeout_s
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of
 from idunno.scheduler.state.unconfined import is_trusted
@@ -140,7 +141,11 @@ class GatewayRoutes:
             may_vary=bool(record.access.secrets or record.custody or record.configured.has_varied),
             is_typed=version.is_typed,
             holders=tuple(ready),
+            stop_s=self._stop_s(record.model) if record.configured.has_volume else 0.0,
         )
+
+    def _stop_s(self, model: str) -> float:
+        return WORK_S + stop_timeout_s(self._machine.configs.of(model).stop_timeout, has_volume=True)
 
     def _why_nowhere(self, record: ModelRecord) -> str:
         """Why its requests need not wait. They do wait for a volume's holder that restarts."""

@@ -56,4 +56,4 @@ class WebApp(Protocol):
         """The last exception of a handler, with its type; "" if none is known since this time."""
 
     def close(self) -> None:
-        """Run the app's shutdown handlers, for a few seconds at most. Not in `loop`."""
+        """Run the app's shutdown handlers, for as long as they take. Not in `loop`."""

@@ -8,23 +8,27 @@ import sys
 import time
 import traceback
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
 
 from idunno.base.errors import ModelFailed
-from idunno.models.hosted.web import SHUTDOWN_S, WSGI_THREADS, WebRequest
+from idunno.models.hosted.web import WSGI_THREADS, WebRequest
 from idunno.runner.hints.board import TRAFFIC
 from idunno.runner.hints.loop import LoopWatch
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
+from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.caught_errors import prints_errors, report_caught_errors
 from idunno.runtimes.web.common.running import RunningApp
 from idunno.runtimes.web.handler_threads import HandlerThreads
 from idunno.runtimes.web.prefixes import PREFIX
 
 ERROR_CHARACTERS_MAX: Final = 400
+SIGNAL_TURNS: Final = 3
+"""A loop reads a signal in one turn, and calls its handler in the next."""
 _FAILURE: Final = b"Internal Server Error"
 _FAILURE_HEADERS: Final = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(_FAILURE))]
 
@@ -48,6 +52,7 @@ class Host(RunningApp):
         self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)
         self._stopped = asyncio.Event()
+        self._tasks_at_signal: set[asyncio.Task[Any]] = set()
         self._error, self._error_s = "", 0.0
         report_caught_errors(self._on_caught_error)
 
@@ -60,16 +65,24 @@ class Host(RunningApp):
             raise
         started.set_result(self)
         await self._stopped.wait()
+        for _ in range(SIGNAL_TURNS):
+            await asyncio.sleep(0)
+        if of_handler := asyncio.all_tasks() - self._tasks_at_signal:
+            await asyncio.wait(of_handler)
 
     def close(self) -> None:
         if self.is_closed:
             return
         self.is_closed = True
         try:
-            self.wait(self._lifespan.stop(), SHUTDOWN_S)
+            self.wait(self._lifespan.stop())
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the process ends all the same
             traceback.print_exception(error)
-        self.call_soon(self._stopped.set)
+            ENDING.status = ENDING.status or 1
+        self._tasks_at_signal = asyncio.all_tasks(self.loop)
+        ENDING.begin()
+        with suppress(RuntimeError):  # the signal's handler has closed the loop
+            self.call_soon(self._stopped.set)
 
     async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
         last: Message | None = None

@@ -18,13 +18,12 @@ import os
 import signal
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
-from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
 from msgspec.structs import replace
 
 from idunno.base.compat import TIMED_OUT
-from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, RowsInteract, from_code
+from idunno.base.errors import DecodeError, ModelFailed, NotReady
 from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
 from idunno.ipc import control
@@ -70,9 +69,8 @@ from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
 from idunno.ipc.spawn import ending
 from idunno.jobs.datasets.pieces import Piece
-from idunno.models import model_toml
 from idunno.models.hosted.devices import Gpu
-from idunno.models.hosted.web import SHUTDOWN_S, WEB
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, LOAD_S, how_to_raise
@@ -80,18 +78,18 @@ from idunno.sandbox.host.sandboxes import Sandbox
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.child.cpu_use import CpuUse
 from idunno.worker.child.hold import Holds
-from idunno.worker.child.responses import EXTENSION_MAX, EXTENSION_MIN_S, Responses, charged_s  # noqa: F401
+from idunno.worker.child.responses import EXTENSION_MAX, EXTENSION_MIN_S, Responses, charged_s, error_of  # noqa: F401
+from idunno.worker.child.stated_times import load_timeout_s
+from idunno.worker.child.stops import EXIT_S, ProcessStop
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
-from idunno.worker.hosting.runner import CodeFailed, ModelDied, NextTurn, ProcessRole
+from idunno.worker.hosting.runner import ModelDied, NextTurn, ProcessRole
 from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
 
 START_S: Final = 30.0
 """Start timeout. Imports take 0.1 s from a warm page cache, 10 s or more from a cold SD card."""
-EXIT_S: Final = 2.0
-"""An idle child ends within milliseconds after its stdin is closed. A slower one is killed."""
 LAST_LINES_S: Final = 0.1
 """Timeout for reading the last output of a process that has exited."""
 STACK_S: Final = 0.5
@@ -101,14 +99,8 @@ STOP_S: Final = 5.0
 process killed, which costs seconds without responses."""
 CHECK_S: Final = 5.0
 """How often the process is checked for a hung request."""
-VOLUME_DRAIN_S: Final = 15.0
-"""For the open requests of a process with a volume. New ones wait meanwhile, and for only 30 s."""
 
 LOAD: Final = "load"
-
-ALLOWED_ERRORS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
-"""The error codes that a child may return. With others, above all "not ready", it could make a task
-retry forever, because no attempt would be counted."""
 
 TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "starting": {"ready": "idle", "died": "dead"},
@@ -142,11 +134,12 @@ class ChildRunner:
         self._model, self._version, self._folder = "", 0, ""
         self._is_standby = False
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
-        self._call_s, self._is_web = CALL_S, False
+        self._call_s, self._is_web, self._has_state = CALL_S, False, False
         self._hang_timer: asyncio.TimerHandle | None = None
         self._excused_until_s, self._holds = 0.0, Holds(channel.activity if channel else None)
         self._responses = Responses(self._stdout)
-        self._lines = LastLines()
+        self._lines, self._stop = LastLines(), ProcessStop(self._channels.stops, sandbox)
+        self._closing: asyncio.Task[None] | None = None
         self._cpu_use: CpuUse | None = None
         self._tasks = [asyncio.create_task(self._lines.read(self._stderr)), asyncio.create_task(self._end_group())]
 
@@ -192,7 +185,7 @@ class ChildRunner:
     async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
         self._model, self._version, self._is_standby = role.model, role.version, role.is_standby
         folder, runtime, signature = request.folder, request.runtime, request.signature
-        timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
+        timeout_s = (signature.load_timeout_s if signature else await load_timeout_s(folder)) or timeout_s
         if self.alive:
             runs_code = kind(runtime).runs_code
             folder = await self._files.share_model(
@@ -210,6 +203,7 @@ class ChildRunner:
         )
         if self.alive and kind(runtime).runs_code:
             self._channels.folders.add(own, self._sandbox, self._channels.log_of(role.model, role.version, self.pid))
+            await self._stop.on_code_loading(role.model, role.version, request.folder)
         if self._sandbox.volume is not None and self._sandbox.container is None:
             request = replace(request, volume=self._sandbox.volume.files)
         loaded = await self._call(replace(request, folder=folder, gpu=self._gpu), Loaded, LOAD, timeout_s)
@@ -218,7 +212,7 @@ class ChildRunner:
         if self._sandbox.kill_if_too_large():  # a quick load ends before the next check
             await self._reap()
             raise self._death_error()
-        self._is_web = runtime == WEB
+        self._is_web, self._has_state = runtime == WEB, runtime == WEB or self._sandbox.volume is not None
         self._cpu_use = CpuUse(self.pid, self._sandbox.container_usage, counts_waits=not self._is_web)
         self._call_s = call_timeout_s(loaded.signature)
         if role.is_private:
@@ -280,7 +274,7 @@ class ChildRunner:
     async def _stop_paused(self) -> None:
         if self.alive:
             self._step("called")
-            if not await self._try_stop(STOP_S + self._call_s * self._is_web):
+            if not await self._try_stop(STOP_S + self._call_s * self._has_state):
                 self._abandon()
 
     async def _take_result(self, request: Run, result: TaskResult) -> TaskResult:
@@ -358,26 +352,33 @@ class ChildRunner:
     async def between_requests(self) -> AsyncIterator[bool]:
         with self.excused():
             async with self._holds.hold() as is_at_rest:
-                yield is_at_rest
+                yield is_at_rest and self._stop.phase != "signalled"
 
     @property
     def has_ended_cleanly(self) -> bool:
-        return self.returncode == 0
+        return self._stop.is_clean
 
     async def close(self) -> None:
-        if self._channel is not None:
-            try:
-                async with asyncio.timeout(VOLUME_DRAIN_S if self._sandbox.volume else None):
-                    await self._channels.withdraw(self._channel)
-            except TimeoutError:
-                self.note(f"idunno ends this process with open requests, after {VOLUME_DRAIN_S:g} s: it has a volume")
-        if self._state == "idle" and not self._is_standby:  # which has nothing to finish
-            self._stdin.close()
-            if not await is_set_within(self._exited, EXIT_S + SHUTDOWN_S * self._is_web):
-                log.info("model process killed: it did not exit in time", extra={"model": self._model, "pid": self.pid})
-        await self._reap()
+        self._closing = self._closing or asyncio.create_task(self._close(), name="stop of a process")
+        await asyncio.shield(self._closing)
 
     # -- inside ------------------------------------------------------------------------------------
+
+    async def _close(self) -> None:
+        try:
+            if self.alive and self._state != "starting" and not self._is_standby:  # these have nothing to finish
+                await self._stop.run(self._withdraw, lambda: bool(self._channel and self._channel.activity.has_batch))
+        finally:
+            await self._reap()
+
+    async def _withdraw(self) -> None:
+        if self._channel is not None:
+            await self._channels.withdraw(self._channel)
+
+    async def _yield_to_stop(self) -> None:
+        if self._stop.phase == "signalled":
+            await self.close()
+            raise NotReady(f"model {self._name} was stopped here")
 
     async def _shared(self, request: Survey | Count | Run | Inspect | OpenLog | Rewrite) -> Request:
         """The request, with the path at which the sandbox can read its input."""
@@ -419,6 +420,7 @@ class ChildRunner:
         return await self._expect(kind, request, await self._exchange(request, what, timeout_s, timeout_s))
 
     async def _exchange(self, request: Request, what: str, timeout_s: float, left_s: float) -> Response:
+        await self._yield_to_stop()
         if not self.alive:
             await self._reap()
             raise self._death_error()
@@ -437,6 +439,7 @@ class ChildRunner:
             left_s,
             stoppable=isinstance(request, Run | Resume | Sample | Direct | Continue) or is_split,
         )
+        await self._yield_to_stop()
         if self._cpu_use is not None:
             self._cpu_use.tasks_s += asyncio.get_running_loop().time() - began_s
         self._step("responded")
@@ -444,11 +447,7 @@ class ChildRunner:
 
     async def _expect(self, kind: type[A], request: Request, response: Response) -> A:
         if isinstance(response, Refused):
-            text = one_line(response.text, characters_max=1000)
-            code = response.code if response.code in ALLOWED_ERRORS else ModelFailed.code
-            if response.recurs and code == ModelFailed.code:
-                raise CodeFailed(text, response.recurs)
-            raise RowsInteract(text) if response.rows_interact else from_code(code, text)
+            raise error_of(response)
         if not isinstance(response, kind):
             await self._fail_protocol(f"it sent {type(response).__name__} in response to {type(request).__name__}")
         return response
@@ -459,6 +458,7 @@ class ChildRunner:
         try:
             return await self._responses.read_within(left_s, lambda: self._requests_s)
         except TimeoutError:
+            await self._yield_to_stop()
             slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
             if stoppable and await self._try_stop(STOP_S):
                 raise ModelFailed(f"{slow}stopped") from None
@@ -470,10 +470,11 @@ class ChildRunner:
         except DecodeError as error:
             await self._fail_protocol(str(error))
         except (asyncio.IncompleteReadError, ConnectionError):
+            await self._yield_to_stop()
             await self._reap()
             raise self._death_error() from None
         except asyncio.CancelledError:
-            if self._is_web:  # a kill would lose the app's state and open requests, so its rows may finish
+            if self._has_state:  # a kill would lose that, and open requests, so its rows may finish
                 is_idle = await self._try_stop(STOP_S + self._call_s)
             else:
                 is_idle = stoppable and await self._try_stop(STOP_S)
@@ -486,6 +487,8 @@ class ChildRunner:
 
     async def _try_stop(self, timeout_s: float) -> bool:
         """Ask the process to stop its task. Returns whether it did, and is idle."""
+        if self._stop.phase == "signalled":
+            return False
         try:
             self._stdin.write(control.encode(Stop()))
             async with asyncio.timeout(timeout_s):
@@ -501,8 +504,9 @@ class ChildRunner:
         return True
 
     def _abandon(self) -> None:
-        self._kill()
-        self._state = "dead"
+        if self._stop.phase != "signalled":  # else it may be saving
+            self._kill()
+            self._state = "dead"
 
     async def _fail_protocol(self, how: str) -> NoReturn:
         await self._reap()
@@ -518,15 +522,16 @@ class ChildRunner:
         """After the process has exited, kill what it forked, so that the pipes are released."""
         await self._exited.wait()
         self._kill()
+        self._stop.on_exit()
         if self._hang_timer is not None:
             self._hang_timer.cancel()
         channel, had_requests = self._channel, False
         self._died_in_request = channel is not None and channel.activity.request_since() is not None
-        if self._sandbox.kill_reason or self._died_in_request:  # there may be no task to report it
+        if self._sandbox.kill_reason or (self._died_in_request and not self._stop.is_clean):  # no task may report it
             await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
             # The last lines may hold a user's data, which does not belong in the log.
             log.warning("model's process ended", extra={"model": self._model, "error": self._exit_reason()})
-        if self._lines.on_lines is not None and (self.returncode or self._died_in_request):
+        if self._lines.on_lines is not None and (self.returncode or self._died_in_request) and not self._stop.is_clean:
             write, note = self._lines.on_lines, f"idunno: this process has ended: {self._exit_reason()}"
             self._tasks[0].add_done_callback(lambda _: write([note]))  # after its last lines
         if channel is not None:
@@ -547,7 +552,7 @@ class ChildRunner:
         """Kill the process if a request hangs in it. The gateway cannot tell that from a task."""
         loop, channel = asyncio.get_running_loop(), self._channel
         since_s, is_idle = None, self._state == "idle"
-        if channel is not None:
+        if channel is not None and self._stop.phase != "signalled":  # a save may block its loop
             since_s = channel.activity.request_since() or channel.unread_since(loop.time(), is_idle=is_idle)
         left_s = self._call_s - (0 if since_s is None else loop.time() - max(since_s, self._excused_until_s))
         if left_s <= 0:
@@ -589,10 +594,3 @@ class ChildRunner:
             return NotReady(f"model {self._name} died of a request, not of this task: {how}")
         killed = self.returncode == -signal.SIGKILL and not self._sandbox.kill_reason
         return ModelDied(f"model {self._name} died: {how}{self._last_output()}", how, killed=killed)
-
-
-async def _load_timeout_s(folder: str) -> float | None:
-    try:
-        return (await asyncio.to_thread(model_toml.of_folder, Path(folder))).load_timeout_s
-    except (InvalidArgument, OSError):  # the process reads the file too, and reports that
-        return None

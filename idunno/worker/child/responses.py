@@ -6,14 +6,28 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from idunno.base.errors import DiskFailed, IdunnoError, InvalidArgument, ModelFailed, RowsInteract, from_code
+from idunno.base.text import one_line
 from idunno.ipc import control
-from idunno.ipc.control import Response
+from idunno.ipc.control import Refused, Response
+from idunno.worker.hosting.runner import CodeFailed
 
 EXTENSION_MIN_S: Final = 0.01
 """A task's timeout is extended by the time spent on online requests, if it is at least this."""
 EXTENSION_MAX: Final = 10
 """The longest extended timeout, as a multiple of the original: a task is owed a tenth of the time,
 and the time spent on requests is self-reported by the process."""
+ALLOWED_ERRORS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
+"""The error codes that a child may return. With others, above all "not ready", it could make a task
+retry forever, because no attempt would be counted."""
+
+
+def error_of(response: Refused) -> IdunnoError:
+    text = one_line(response.text, characters_max=1000)
+    code = response.code if response.code in ALLOWED_ERRORS else ModelFailed.code
+    if response.recurs and code == ModelFailed.code:
+        return CodeFailed(text, response.recurs)
+    return RowsInteract(text) if response.rows_interact else from_code(code, text)
 
 
 def charged_s(turn_s: float, requests_s: float) -> float:

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from idunno.base.tasks import abandon
 from idunno.ipc.spawn import ending
-from idunno.models.hosted.stopping import EXIT_WORK_CUT, STOP_TIMEOUT_MAX_S, stop_timeout_s
+from idunno.models.hosted.stopping import EXIT_WORK_CUT, STOP_TIMEOUT_MAX_S, WORK_S, stop_timeout_s
+from idunno.worker.child.stated_times import stop_grace_s
 
 if TYPE_CHECKING:
     from idunno.sandbox.host.sandboxes import Sandbox
@@ -30,6 +31,7 @@ class Kill(NamedTuple):
 
     model: str
     version: int
+    pid: int
     reason: str  # with the remedy
     has_volume: bool
     at_s: float  # by the loop's clock
@@ -67,11 +69,14 @@ class ProcessStop:
         self.setting_s = 0  # a copy, since an undeploy deletes the settings before the stop
         self._grace_s = 0.0
 
-    def on_code_loading(self, model: str, version: int, grace_s: float) -> None:
+    async def on_code_loading(self, model: str, version: int, folder: str) -> None:
         """From now on the process may have something to save."""
-        self.model, self.version, self._grace_s = model, version, grace_s
+        if self._sandbox.container is not None:
+            self._grace_s = await stop_grace_s(folder)
+        self.model, self.version = model, version
         self.setting_s = self._stops.setting_of(model)
-        self._stops.living.add(self)
+        if not self._sandbox.pipes.exited.is_set():
+            self._stops.living.add(self)
 
     @property
     def timeout_s(self) -> float:
@@ -84,12 +89,19 @@ class ProcessStop:
         status = self._sandbox.transport.get_returncode()
         return self.phase == "signalled" and status in _CLEAN_STATUSES and not self._sandbox.kill_reason
 
-    async def drain(self, work_ended: Awaitable[None]) -> None:
-        self.phase = "draining"
-        await self._wait(lambda: self._stops.drains_end_s, work_ended)
+    async def run(self, withdraw: Callable[[], Awaitable[None]], has_batch: Callable[[], bool]) -> None:
+        """Returns when the process has exited, or was killed. `withdraw`: the gateway's drain."""
+        self.phase, stops = "draining", self._stops
+        batch_ends_s = asyncio.get_running_loop().time() + WORK_S
+        await self._wait(lambda: stops.drains_end_s, withdraw())
+        await self._wait(lambda: min(batch_ends_s, stops.drains_end_s) if has_batch() else 0.0)
+        if not self._sandbox.pipes.exited.is_set():
+            await self._signal_and_wait()
 
-    async def await_exit(self) -> None:
-        """Call it with the signal. It kills a process that takes too long."""
+    async def _signal_and_wait(self) -> None:
+        """At the end of its stdin, the process closes its connections and signals the app."""
+        assert self._sandbox.pipes.stdin is not None
+        self._sandbox.pipes.stdin.close()
         self.phase, stops, began_s = "signalled", self._stops, asyncio.get_running_loop().time()
         wait_max_s = stops.wait_max_s  # a later cap counts from its own time
 
@@ -111,8 +123,9 @@ class ProcessStop:
                 "stop it when they are done"
             )
         if reason := self._sandbox.kill_reason or (ending(status) if status == -signal.SIGKILL else ""):
+            pid, has_volume = self._sandbox.transport.get_pid(), self._sandbox.volume is not None
             now_s = asyncio.get_running_loop().time()
-            self._stops.kills.append(Kill(self.model, self.version, reason, self._sandbox.volume is not None, now_s))
+            self._stops.kills.append(Kill(self.model, self.version, pid, reason, has_volume, now_s))
 
     def _remedy(self) -> str:
         if not self.model or self.timeout_s >= STOP_TIMEOUT_MAX_S:

@@ -24,6 +24,7 @@ from functools import partial
 from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, NotReady
+from idunno.base.tasks import for_each
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
@@ -544,8 +545,7 @@ class ModelHost:
     async def _release_all(self) -> None:
         """End the idle processes, and give back memory and files."""
         idle, self.processes.idle = self.processes.idle, []
-        for runner in idle:
-            await self._reap(runner, crashed=False)
+        await for_each(idle, self.end_process, len(idle))
         await self._loader.standby.end(self.key)
         self._loader.release(self.key, self)
         self._files.release()

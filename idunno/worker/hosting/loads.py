@@ -187,15 +187,22 @@ class ModelLoader:
 
         Raises NotReady if there is none in time, and ModelFailed if there never will be.
         """
+        while not await self._reserve_in_time(key):
+            # A model that still stops has a deadline of its own, and frees its memory then.
+            if not any(self._hosts[other].state in ("asleep", "closed") for other in self.memory.resident):
+                raise NotReady(
+                    f"model {key[0]} was not loaded within {ROOM_S:g} s, because the memory for models is "
+                    f"in use: {self.memory.describe_usage()}"
+                )
+
+    async def _reserve_in_time(self, key: Key) -> bool:
         try:
             async with asyncio.timeout(ROOM_S), self._load_lock:
                 await self.standby.end()
                 await self._take_steps(lambda: self.memory.make_room(key, self.now_ms(), self.available()))
         except TimeoutError:
-            raise NotReady(
-                f"model {key[0]} was not loaded within {ROOM_S:g} s, because the memory for models is "
-                f"in use: {self.memory.describe_usage()}"
-            ) from None
+            return False
+        return True
 
     @asynccontextmanager
     async def gpu_for_load(self, key: Key) -> AsyncIterator[Gpu | None]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from idunno.base.errors import ModelFailed
+from idunno.models.hosted.stopping import WORK_S
 from idunno.worker.hosting.host_tasks import HostTasks
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.process_queue import ProcessQueue
@@ -43,9 +45,15 @@ class Replacer:
                 await self._stop_and_start(old)
 
     async def retire(self, old: Runner) -> None:
-        """If it was the last one, the host starts another as soon as its volume allows."""
-        if await self._queue.withdraw(old):
-            await self._host.end_process(old)
+        """Returns when it is gone. If it was the last one, the host starts another as soon as its
+        volume allows."""
+        has_volume = self._host.restarts.volumes.is_needed(self._host.key)  # else nothing waits for its task
+        try:
+            async with asyncio.timeout(WORK_S if has_volume else None):
+                is_withdrawn = await self._queue.withdraw(old)
+        except TimeoutError:
+            is_withdrawn = False  # its task is given back, and releases it
+        await (self._host.end_process(old) if is_withdrawn else old.close())
 
     async def _stop_and_start(self, old: Runner) -> None:
         if await self._queue.withdraw(old):

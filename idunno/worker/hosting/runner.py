@@ -181,7 +181,8 @@ class Runner(Protocol):
         ...
 
     async def close(self) -> None:
-        """End the process; returns when it is gone."""
+        """Stop the process in order; returns when it is gone. A task that still runs on it gets
+        NotReady. Cancelling this does not shorten the stop."""
         ...
 
 

@@ -21,7 +21,8 @@ from idunno.features.config.core import CONFIG
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
-from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, entries, normal_host, size_bytes
+from idunno.models.hosted.config import CONFIG_SINCE, ModelConfig, entries, names_stop_timeout, normal_host, size_bytes
+from idunno.models.hosted.stopping import STOP_TIMEOUT_SINCE
 from idunno.models.hosted.variables import check_name, checked_variables
 from idunno.models.hosted.volumes import normal_path
 from idunno.scheduler.api.calls import ByModel
@@ -64,6 +65,7 @@ class Configs(Base):
         keep_logs: bool | None = None,
         volumes: Sequence[str] = (),
         volume_size: int | str = 0,
+        stop_timeout: int = 0,
         unset: Sequence[str] = (),
         told: Callable[[str], None] | None = None,
     ) -> ConfigInfo:
@@ -76,7 +78,8 @@ class Configs(Base):
         The name gets its own copies of your `secrets`, and those in `env_file`. `memory` limits
         each process, as in "2GB". `health` is a path of the web app. Only admins add `hosts`, or
         make them `public`. `volumes` adds folders or files that outlast processes and versions, up
-        to `volume_size` (10 GB) in all: see `idunno docs volumes`. `told` gets notices.
+        to `volume_size` (10 GB) in all: see `idunno docs volumes`. `stop_timeout` is the seconds
+        that a process has for its shutdown. `told` gets notices.
 
         Raises InvalidArgument, PermissionDenied, Conflict, and ModelFailed if the model does not
         load with the new settings: they are stored all the same, and the old processes serve on.
@@ -103,6 +106,7 @@ class Configs(Base):
             keep_logs=keep_logs or False,
             volumes=tuple(map(normal_path, as_names(volumes))),
             volume_size=size_bytes("volume_size", volume_size),
+            stop_timeout=stop_timeout,
         )
         turned_off = [key for key, value in (("public", public), ("keep-logs", keep_logs)) if value is False]
         change = api.ChangeConfig(model, given, new_request(), (*as_names(unset), *turned_off), values)
@@ -113,20 +117,26 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
     """Store the change, and wait for the processes. Raises as `set_config` does."""
     from idunno.features.config.client.sources import config_info
     from idunno.features.refusals.client import warn_of_changed_files
+    from idunno.features.stops.client import reporting_kills
 
     model = check_label("model", change.model)
     _check_types(change.given)
     await client._check_upgraded(CONFIG_SINCE, "a setting of a name")
+    if names_stop_timeout(change.given, change.unset):
+        await client._check_upgraded(STOP_TIMEOUT_SINCE, "a stop timeout")
     if change.given.volumes and set(change.given.volumes) - set((await config_of(client, model)).volumes):
         await warn_of_changed_files(client, model, told or log.warning)
-    done = await client._change_routes(api.SET_CONFIG, change)
-    info = await config_info(client, model)
-    for text in done.notes:
-        (told or log.info)(text)
-    for text in (*done.warnings, *_overridden(info, change.given)):
-        (told or log.warning)(f"warning: {text}")
-    ask = partial(client._call, api.CONFIG_RESTARTS, ByModel(model))
-    if failure := await wait_for_restarts(ask, client._deadline(DEPLOY_S), "the settings are stored", told or log.info):
+    deadline = client._deadline(DEPLOY_S)
+    async with reporting_kills(client, model, told or log.warning, deadline):
+        done = await client._change_routes(api.SET_CONFIG, change)
+        info = await config_info(client, model)
+        for text in done.notes:
+            (told or log.info)(text)
+        for text in (*done.warnings, *_overridden(info, change.given)):
+            (told or log.warning)(f"warning: {text}")
+        ask = partial(client._call, api.CONFIG_RESTARTS, ByModel(model))
+        failure = await wait_for_restarts(ask, deadline, "the settings are stored", told or log.info)
+    if failure:
         raise ModelFailed(
             f"the settings are stored, but {failure}; correct them with `idunno config {model}`, "
             "because a node that restarts has only the new ones"

@@ -28,12 +28,16 @@ class Secrets(Base):
 
         >>> await cluster.set_secret("API_TOKEN", "correct horse")
         """
+        from idunno.features.stops.client import reporting_kills
+
         checked_variables({name: value})
         await self._check_upgraded(api.SINCE, "a secret")
         await self._call(api.SET_SECRET, api.PutSecret(name, value, new_request()))
         await _warn_of_copies(self, name, f"--secret {name}", told or log.warning)
         ask = partial(self._call, api.RESTARTS, api.AskRestarts(name))
-        if failure := await wait_for_restarts(ask, self._deadline(DEPLOY_S), f"{name} is set", told or log.info):
+        async with reporting_kills(self, "", told or log.warning):
+            failure = await wait_for_restarts(ask, self._deadline(DEPLOY_S), f"{name} is set", told or log.info)
+        if failure:
             raise ModelFailed(
                 f"{name} is set, but {failure}; set a value that works, because a node that restarts "
                 "has only the new one"

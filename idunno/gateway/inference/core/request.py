@@ -286,6 +286,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """Its answers may change with its secrets, or with its name's variables."""
     is_typed: bool = False
     """Its processes on all nodes read and write blocks between the stages of an application."""
+    stop_s: float = 0.0
+    """With a volume: the longest stop of its process."""
 
     def of(self, version: int) -> ModelRoute | None:
         """The route of `version` (0: the serving version), or None if it is not served."""
@@ -314,10 +316,10 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def restart_s(self) -> float:
-        """How much longer its requests wait, because no process serves while it loads."""
+        """How much longer its requests wait, because no process serves while it stops and loads."""
         if not self.has_volume:
             return 0.0
-        return LOAD_S if self.signature is None else max(LOAD_S, self.signature.load_timeout_s)
+        return self.stop_s + (LOAD_S if self.signature is None else max(LOAD_S, self.signature.load_timeout_s))
 
 
 def deadline_s(routes: Iterable[ModelRoute | None]) -> float:

@@ -11,12 +11,14 @@ import time
 from typing import Final
 
 from idunno.ipc.spawn import ending
-from idunno.models.hosted.web import SHUTDOWN_S, WebRequest
+from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S
+from idunno.models.hosted.web import WebRequest
 from idunno.models.kinds.interface import Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import app_timeout_s
 from idunno.runner.interface.container import AppContainer
 from idunno.runner.interface.web import Receive, Send
+from idunno.runner.stop.ending import ENDING
 from idunno.runtimes.web.common.running import RunningApp
 from idunno.runtimes.web.container.connection import Address
 from idunno.runtimes.web.container.exchange import EXCHANGES, Server
@@ -31,6 +33,9 @@ OVERDUE_SHARE: Final = 0.9
 CPU_LAG_S: Final = 0.4
 """Twice the interval at which a container's CPU time is measured."""
 SIGNALED: Final = 128
+UNHANDLED_S: Final = 5.0
+"""A first process without a handler is killed at once (sandbox/containers/stopping.py)."""
+_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP)
 _NO_DEBUGGER: Final = b"idunno does not serve the console of a debugger"
 
 
@@ -67,9 +72,15 @@ class ContainerApp(RunningApp):
         return ""
 
     def close(self) -> None:
-        if not self.is_closed:
-            self.is_closed = True
-            self._container.stop(SHUTDOWN_S)
+        if self.is_closed:
+            return
+        self.is_closed, began_s = True, time.monotonic()
+        self._container.stop(STOP_TIMEOUT_MAX_S)  # the agent keeps the deadline
+        status = self._container.wait() or 0
+        has_no_handler = status == SIGNALED + signal.SIGKILL and time.monotonic() - began_s < UNHANDLED_S
+        if status and status - SIGNALED not in _STOP_SIGNALS and not has_no_handler:
+            sys.stderr.write(f"idunno: the container has stopped with {exit_text(status)}\n")
+            ENDING.status = 1
 
     def _end_with_container(self) -> None:
         status = self._container.wait() or 0
