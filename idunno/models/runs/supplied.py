@@ -9,6 +9,7 @@ from typing import Final
 
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.stopping import stop_timeout_s
 from idunno.models.runs.remedies import options_in
 
 ENV_FILE_BYTES_MAX: Final = 1024 * 1024
@@ -17,6 +18,7 @@ _QUOTED_VALUE: Final = re.compile(r"""=[ \t]*("[^"]*"|'[^']*')""")
 # A version stores its differences as the lines that models/projects/differences.py writes.
 _LACKS_VARIABLE: Final = re.compile(r": the variable (\S+) is not set|add --env (WERKZEUG_RUN_MAIN)=true$")
 _LACKS_FILE: Final = re.compile(r"the app names (?:\.*/)*(.+?), (which is not in|which is left out|but the file is) ")
+_LACKS_STOP_TIMEOUT: Final = re.compile(r" --stop-timeout ([0-9]{1,9})`$")
 _LACKS_ENV_FILE: Final = ": add `--env-file`"
 
 
@@ -27,7 +29,7 @@ def unsupplied(differences: Iterable[str], config: ModelConfig, model: str = "NA
 
 def with_name(message: str, model: str) -> str:
     """A version does not know its name."""
-    return message.replace("`idunno config NAME --volume", f"`idunno config {model} --volume")
+    return re.sub(r"(?<=`idunno config )NAME(?= --(volume|stop-timeout))", lambda _: model, message)
 
 
 def unfetched(warnings: Iterable[str], fetched: Collection[str]) -> list[str]:
@@ -46,6 +48,8 @@ def _is_supplied(difference: str, config: ModelConfig) -> bool:
         return name in config.env or name in config.secrets
     if paths := options_in([difference]).volumes:
         return all(is_within(path, config.volumes) for path in paths)
+    if match := _LACKS_STOP_TIMEOUT.search(difference):
+        return stop_timeout_s(config.stop_timeout, has_volume=bool(config.volumes)) >= int(match[1])
     if ": HEALTHCHECK is not run" in difference:
         return bool(config.health)
     # As with the flag, any secrets count: the declared file is often not in the project.
