@@ -7,7 +7,7 @@ x-node: &node
   image: idunno
   pull_policy: never  # the image is built here; one of that name in a registry is someone else's
   restart: unless-stopped
-  stop_grace_period: 35s  # drain_s (20) + 10 s for the rest of a stop, and a margin
+  stop_grace_period: 195s  # 60 s for requests + app_stop_s (120) + 10 s for the rest of a stop, and a margin
   mem_limit: 4g
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

@@ -52,8 +52,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # unready_s (5) + drain_s (20) + 10 s for the rest of a stop, and a margin.
-      terminationGracePeriodSeconds: 40
+      # unready_s (5) + 60 s for requests + app_stop_s (120) + 10 s for the rest of a stop, and a margin.
+      terminationGracePeriodSeconds: 200
       securityContext:
         runAsNonRoot: true
         runAsUser: 7400

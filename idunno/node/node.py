@@ -35,7 +35,8 @@ from idunno.grep.copy_sender import CopySender
 from idunno.membership.core.events import Changed
 from idunno.membership.core.messages import State
 from idunno.node.admin_parts import AdminParts
-from idunno.node.directory.config import NodeConfig, parse_address
+from idunno.node.app_stops import AppStops
+from idunno.node.directory.config import STOP_S, NodeConfig, parse_address
 from idunno.node.members.discovery import MEET_S, ask_seed, ask_until_answered, meet_newcomers
 from idunno.node.members.introduction import REFUSALS, catch_up
 from idunno.node.platform import Platform
@@ -47,6 +48,8 @@ log = logging.getLogger("idunno.node")
 TASKS_GRACE_S: Final = 3.0
 """When the node stops, running tasks have this long to finish; the rest are returned. This is part
 of the 10 s that a stop may take."""
+HURRIED_S: Final = 2.0
+"""What apps get to exit after a fatal error. Such a node must not go on serving."""
 LINGER_S: Final = 3.0
 """Connections to a node that left stay open this long, so that it can be notified."""
 KEEP_CONNECTED_S: Final = 0.5
@@ -61,6 +64,8 @@ class Node(AdminParts):
         super().__init__(config, platform)
         self.is_clone = False
         """Whether the start failed because this node runs elsewhere."""
+        self.signalled = asyncio.Event()
+        """Set by the signal itself: a node that got its own at that time may ask before `stop`."""
         self._seed = seed
         self._tasks = Tasks()
         self._leader_tasks = Tasks()
@@ -83,6 +88,7 @@ class Node(AdminParts):
 
     async def _start_parts(self) -> None:
         self._connect()
+        self._apps = AppStops(self.context, self.config, self.signalled)
         host, port = parse_address(self.config.listen)
         host = self.platform.bind_host(host)  # nothing runs yet that this could delay
         await self.small.open()
@@ -181,8 +187,8 @@ class Node(AdminParts):
         )
 
     async def stop(self, *, hurry: bool = False) -> bool:
-        """Turn unready, hand over leadership, finish requests, finish or return tasks, announce
-        `stopped`, close everything.
+        """Turn unready, hand over leadership, finish requests, finish or return tasks, stop apps,
+        announce `stopped`, close everything.
 
         It takes at most `config.stop_s`. Returns whether every step ended in time; if not, a
         thread may still wait for a disk that hangs.
@@ -190,6 +196,8 @@ class Node(AdminParts):
         steps = self._to_stop
         steps.begin()
         if not hurry:
+            self._apps.begin()
+            self.agent.takes_apps = False
             self.notifier.tasks.cancel()  # the others may be stopping too
             if self.serving is not None:
                 await steps.wait("notice to load balancers", self.serving.turn_unready(), self.config.unready_s)
@@ -198,14 +206,18 @@ class Node(AdminParts):
             if self.serving is not None:
                 # The leader runs durable requests and batches through its own gateway.
                 await steps.take("early hand-over", self.driver.hand_over())
-                await steps.wait("requests", self.serving.drain(), self.config.drain_s)
+                await steps.wait("requests", self.serving.drain(), self.config.app_drain_s)
             if self.accuracy is not None:
                 await steps.take("kept predictions", self.accuracy.drain())
-            await steps.take("agent", self._end_work(), TASKS_GRACE_S + STEP_S)
+            await steps.wait("agent", self._end_work(), self._apps.cap(TASKS_GRACE_S), TASKS_GRACE_S + STEP_S)
+            await steps.take("report of kills", self._apps.report_kills())
+            spare_s = max(0.0, self._apps.left_s - STOP_S)
+            await steps.wait("apps of other nodes", self._apps.keep_quorum(spare_s), spare_s)
             await steps.take("hand-over", self.driver.stop(transfer=True))
             await steps.take("announcement", self.membership.announce_stopped())
             log.info("node stopped", extra={"node_id": self.me, "boot": self.boot})
         elif hasattr(self, "agent"):
+            self.platform.channels.stops.cap(drain_s=0.0, wait_s=HURRIED_S, remedy="its node could not continue")
             await steps.take("agent", self.agent.stop(0.0))
         await steps.take_all()
         return not steps.late

@@ -17,6 +17,7 @@ from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks, until_beat_s
 from idunno.connectors.folder.service import follow_folder
 from idunno.grep.log_tail import LogTail
+from idunno.node.app_stops import KILLS_FILE, kills_at_stop
 from idunno.node.directory.config import NodeConfig
 from idunno.node.directory.holder import EXIT_AND_RESTART, EXIT_AS_CLONE
 from idunno.node.directory.identity import DirectoryLock, Identity
@@ -75,6 +76,7 @@ async def run_node(
     raise_limit()
     use_one_arena()
     (directory / "logs").mkdir(exist_ok=True)
+    (directory / KILLS_FILE).unlink(missing_ok=True)
     level = logging.getLevelNamesMapping()[config.log_level.upper()]
     tail = LogTail(run=time.time_ns())
     start_logging(str(directory / "logs" / "node.jsonl"), config.name, level=level, also_stderr=verbose, tail=tail)
@@ -117,6 +119,7 @@ async def run_node(
         if not node.again or wanted.is_set() or not ended:
             break
     await tasks.end()
+    sys.stderr.writelines(f"warning: {line}\n" for line in kills_at_stop(directory))
     gone = has_left(directory)
     status = EXIT_AND_RESTART if node.exits and not (wanted.is_set() or gone or node.problem) else 0
     lock.release(for_good=not status)
@@ -140,6 +143,7 @@ async def _until(wanted: asyncio.Event, node: Node, say: Say = silent) -> bool:
 
     Returns the same as Node.stop.
     """
+    node.signalled = wanted
     waiting = asyncio.create_task(wanted.wait())
     starting = asyncio.create_task(node.start())
     try:

@@ -36,12 +36,12 @@ class StopSteps:
             what, stop = self._steps.pop()
             await self.take(what, stop())
 
-    async def wait(self, what: str, work: Awaitable[None], allowed_s: float) -> None:
-        """Run a step that waits for clients. Its first `allowed_s` are not part of STOP_S."""
+    async def wait(self, what: str, work: Awaitable[None], allowed_s: float, seconds: float = STEP_S) -> None:
+        """Run a step that waits for clients or apps. Its first `allowed_s` are not in STOP_S."""
         clock = asyncio.get_running_loop().time
         began_s = clock()
         self._end_s += allowed_s
-        await self.take(what, work, allowed_s + STEP_S)
+        await self.take(what, work, allowed_s + seconds)
         self._end_s -= max(0.0, allowed_s - (clock() - began_s))
 
     async def take(self, what: str, work: Awaitable[None], seconds: float = STEP_S) -> None:

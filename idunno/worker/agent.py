@@ -38,6 +38,7 @@ from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.needs import UNREPORTED, Resources
+from idunno.models.hosted.web import WEB
 from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,
@@ -56,6 +57,7 @@ from idunno.scheduler.core.common.messages import (
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.attempts import PAUSE_MIN_S, Attempts, pause_s
 from idunno.wire.calls import Method
+from idunno.worker.closing import cancel_tasks, close_host
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import IdleModels
 from idunno.worker.core.model_memory import ModelMemory
@@ -95,8 +97,6 @@ DEMAND_S: Final = 2.0
 LAST_POLL_S: Final = 1.0
 """Timeout of the last poll: the whole node has 10 s to stop. Without that poll the scheduler finds
 out a little later."""
-STOP_S: Final = 0.5
-"""At shutdown, the time that a cancelled task has to stop between two chunks."""
 BACKOFF_S: Final = 10.0
 """How long a worker takes no tasks after a local failure: long enough for other workers to get a
 task's remaining attempts, short enough for a user who has just freed space."""
@@ -217,6 +217,7 @@ class Agent:
         self._poll_again = asyncio.Event()
         self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
+        self.takes_apps = True  # a stopping node must not take over those of others that stop
         self.background = Tasks()  # they use the hosts, so they end first
 
     # -- what the node calls -----------------------------------------------------------------------
@@ -236,27 +237,27 @@ class Agent:
         self._stopping = True
         if self._resume_timer is not None:
             self._resume_timer.cancel()
-        await self.background.end()
-        await self._unloader.close()
+        await asyncio.gather(self.background.end(), self._unloader.close(), self._close_hosts(grace_s))
         await self._demand.close()
-        works = [work.task for work in self._running.values() if work.task is not None]
-        if works:
-            await asyncio.wait(works, timeout=grace_s)
-        left = [task for task in works if not task.done()]
-        await end(*left, timeout_s=STOP_S)
-        await end(*(task for task in left if not task.done()))  # again: this kills their processes
-        if left:
-            await self._return_tasks()
         await end(*self._reports.values())
         if self._closing:
             await asyncio.wait(self._closing)
-        for host in list(self._hosts.values()):
-            await host.close()
         await self.context.directors.stop()
         await self.loader.close()
         await self._warm_runners.close()
         await self._quick_loads.close()
         await self._cache.close()
+
+    async def _close_hosts(self, grace_s: float) -> None:
+        works = {work.task: work.models for work in self._running.values() if work.task is not None}
+        left = (await asyncio.wait(works, timeout=grace_s))[1] if works else set()
+        apps = {key for key, host in self._hosts.items() if self._is_app(host.assignment)}
+        await cancel_tasks([task for task in works if apps.isdisjoint(works[task])])
+        closes = [close_host(host, [task for task in works if key in works[task]]) for key, host in self._hosts.items()]
+        await asyncio.gather(*closes, *([self._return_tasks()] if left else []))
+
+    def _is_app(self, assignment: Assignment) -> bool:
+        return assignment.runtime == WEB or self._settings.volumes.is_needed((assignment.model, assignment.version))
 
     async def _return_tasks(self) -> None:
         """Send a last poll that lists no tasks, so that no attempt is counted for them (rule 2)."""
@@ -467,6 +468,8 @@ class Agent:
         for key, assignment in wanted.items():
             existing = self._hosts.get(key)
             if existing is None:
+                if not self.takes_apps and self._is_app(assignment):
+                    continue
                 self._hosts[key] = self.new_host(ModelHost, assignment)
                 self._hosts[key].start()
             else:

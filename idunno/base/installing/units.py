@@ -39,6 +39,14 @@ def python_of(unit: Path) -> Path | None:
     return Path(found[1].replace("%%", "%")) if found else None
 
 
+def stop_timeout_of(unit: Path) -> int | None:
+    """A unit's stop timeout, with the changes of `systemctl edit`. None if it is not in seconds."""
+    files = [unit, *sorted(unit.with_name(f"{unit.name}.d").glob("*.conf"))]
+    text = "\n".join(_text(file) for file in files if os.access(file, os.R_OK))
+    values = re.findall(r"^Timeout(?:Stop)?Sec *= *(.*?)s? *$", text, re.MULTILINE)
+    return int(values[-1]) if values and values[-1].isdecimal() else None
+
+
 def start_command(node: Path) -> str | None:
     """The command that starts a node's unit, if it has one. A node that is started by hand instead
     ends with its terminal."""

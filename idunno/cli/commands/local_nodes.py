@@ -148,6 +148,7 @@ def up(
     response = up_and_down.up(
         path, nodes, port, http, restart=restart, serve=serve, labels=labels, timeout_s=settings().timeout_s
     )
+    _warn_of_kills(response)
     if folder is not None:
         response["models"] = model_folder.deploy_folder(path, folder)
     first = next((member["name"] for member in response["members"] if member["http"]), "")
@@ -206,11 +207,17 @@ def down(directory: str | None, purge: bool, yes: bool) -> None:
     where = local_directory(directory)
     what = _purged(where, named=directory is not None, yes=yes) if purge else ""
     response = up_and_down.down(where, purge)
+    _warn_of_kills(response)
     result(response, _stopped(response, where, what))
     if response["elsewhere"]:
         names = ", ".join(response["elsewhere"])
         kept = "; nothing was stopped or deleted" if purge else ""
         raise Conflict(f"some nodes of {where} run {ELSEWHERE}: {names}; stop them there{kept}")
+
+
+def _warn_of_kills(response: dict[str, Any]) -> None:
+    for line in response.get("warnings", ()):
+        note(f"warning: {line}")
 
 
 def _purged(where: Path, *, named: bool, yes: bool) -> str:

@@ -47,6 +47,7 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
     Returns the shell's exit status. Raises IdunnoError.
     """
     from idunno.node.admin.background import spawn
+    from idunno.node.app_stops import kills_at_stop
     from idunno.node.directory.config import load_config
     from idunno.node.directory.identity import DirectoryLock, load_identity
     from idunno.node.members.self_fencing import has_left, left_message
@@ -74,6 +75,8 @@ def run_with_shell(directory: Path, seed: str | None, root: click.Group) -> int:
         return status
     finally:
         _stop(config.name, process, say, config.stop_s)
+        for line in kills_at_stop(directory):
+            note(f"warning: {line}")
 
 
 def _until_it_responds(directory: Path, process: subprocess.Popen[bytes]) -> bool:

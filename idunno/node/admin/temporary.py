@@ -1,8 +1,9 @@
 """The process that owns the nodes and the folder of an `idunno.local_cluster()`.
 
-It prints the folder once the cluster is ready. On SIGTERM, or when its parent is gone, it kills
-all its descendants and deletes the folder. A pipe would not show the parent's end, because forked
-children keep it open. With the arguments `remove FOLDER`, it deletes what a killed one has left.
+It prints the folder once the cluster is ready. On SIGTERM, or when its parent is gone, it lets
+apps shut down, kills all its descendants and deletes the folder. A pipe would not show the parent's
+end, because forked children keep it open. With the arguments `remove FOLDER`, it deletes what a
+killed one has left.
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from idunno.base.errors import IdunnoError, Unavailable
 from idunno.node.admin.background import spawn
 from idunno.node.admin.local_ports import HOST
 from idunno.node.admin.readiness import until_ready
-from idunno.node.admin.up_and_down import WARM_NODES_MAX, create_nodes
-from idunno.node.admin.up_directory import empty_directory
+from idunno.node.admin.up_and_down import WARM_NODES_MAX, create_nodes, stop_nodes, stop_state
+from idunno.node.admin.up_directory import empty_directory, existing_nodes
 from idunno.node.directory.config import NodeConfig
 from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
@@ -51,9 +52,17 @@ def keep(parent: int, nodes: int) -> None:
         os.write(1, os.fsencode(directory) + b"\n")
         while os.getppid() == parent and not ending:
             time.sleep(POLL_S)
+        if PACKAGE_CACHE not in os.environ:  # a trial has nothing to save
+            _stop_apps(existing_nodes(directory))
     finally:
         _kill_descendants()
         _remove(directory)
+
+
+def _stop_apps(nodes: list[Path]) -> None:
+    """An app may save to a server outside the cluster. Without any, a kill is faster."""
+    if any(run_async(stop_state(node)).has_apps for node in nodes):
+        stop_nodes(nodes)
 
 
 def _remove(directory: Path) -> None:

@@ -43,6 +43,7 @@ from idunno.node.admin.up_directory import (
     existing_nodes,
     half_made,
 )
+from idunno.node.app_stops import STOP_STATE, StopState, kills_at_stop
 from idunno.node.directory.config import (
     CONFIG_FILE,
     STOP_S,
@@ -60,6 +61,7 @@ from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
 from idunno.node.system.disk import replace_file
+from idunno.sandbox.volumes.layout import VOLUMES
 from idunno.wire.calls import Empty
 
 NODES_MAX: Final = 100
@@ -68,6 +70,7 @@ WARM_NODES_MAX: Final = 5
 """With more nodes on one machine, none keeps a process ready for its next model."""
 LATE_S: Final = 5.0
 """A node that takes this much longer to stop than its settings allow is killed."""
+ASK_S: Final = 3.0
 
 
 class LocalCluster(msgspec.Struct, frozen=True):
@@ -76,6 +79,14 @@ class LocalCluster(msgspec.Struct, frozen=True):
     cluster: str
     nodes: list[str]
     addresses: list[str]
+
+
+class NodeStops(msgspec.Struct, frozen=True):
+    """How many nodes stopped by themselves, how many were killed, and which apps were."""
+
+    stopped: int = 0
+    killed: int = 0
+    warnings: list[str] = []
 
 
 def up(
@@ -153,8 +164,7 @@ def _up(
     found = [node for node in found if node not in outlived and node not in left]
     if not found:
         raise Conflict(ALL_LEFT)
-    if serve or labels:
-        _change_settings(found, serve, labels)
+    stops = _change_settings(found, serve, labels) if serve or labels else NodeStops()
     stopped = [node for node in found if find_holder(node) is None]
     for node in stopped:
         _check_port(load_config(node))
@@ -182,10 +192,11 @@ def _up(
             node.name: [str(one) for one in http_addresses(load_config(node).http) if one.protocol] for node in found
         },
         "moved": {node.name: pair for node in stopped if (pair := _moved(node, members))},
+        "warnings": stops.warnings,
     }
 
 
-def _change_settings(nodes: list[Path], serve: Sequence[str], labels: Sequence[str]) -> None:
+def _change_settings(nodes: list[Path], serve: Sequence[str], labels: Sequence[str]) -> NodeStops:
     """Store the addresses and labels, and stop the running nodes whose settings this changes."""
     before = [load_config(node) for node in nodes]
     after = _with_labels(with_served(before, parse_served(serve, len(nodes))), labels)
@@ -193,11 +204,12 @@ def _change_settings(nodes: list[Path], serve: Sequence[str], labels: Sequence[s
     if elsewhere := [node.name for node in changed if node.name in _elsewhere(node.parent)]:
         option = "--serve" if serve else "--label"
         raise Conflict(f"{option} must restart {', '.join(elsewhere)}, running {ELSEWHERE}: stop it there first")
-    _stop(list(changed))
+    stops = stop_nodes(list(changed))
     for node, config in changed.items():
         for name in ("http", "labels"):
             if getattr(config, name) != getattr(load_config(node), name):
                 change_setting(node, name, getattr(config, name))
+    return stops
 
 
 def _with_labels(configs: list[NodeConfig], given: Sequence[str]) -> list[NodeConfig]:
@@ -327,9 +339,9 @@ def down(directory: Path, purge: bool = False) -> dict[str, Any]:
     """Stop every node of `directory`. With `purge`, also delete what `up` made.
 
     A purge deletes `directory` itself if nothing else is in it. Returns {stopped, killed, purged,
-    directory, nodes, elsewhere}. `nodes` counts all nodes. `elsewhere` names the nodes that run,
-    but not as a process that can be seen from here; if there are any, nothing is deleted. Raises
-    InvalidArgument, DiskFailed.
+    directory, nodes, elsewhere, warnings}. `nodes` counts all nodes. `elsewhere` names the nodes
+    that run, but not as a process that can be seen from here; if there are any, nothing is deleted.
+    `warnings` are about apps that were killed. Raises InvalidArgument, DiskFailed.
     """
     directory = directory.absolute()
     check_cluster(directory)
@@ -337,7 +349,7 @@ def down(directory: Path, purge: bool = False) -> dict[str, Any]:
         return _down(directory)
     with exclusive(directory):
         if elsewhere := _elsewhere(directory):
-            return _result(directory, elsewhere)
+            return _result(directory, elsewhere, NodeStops())
         done = _down(directory)
         try:
             delete_cluster(directory)
@@ -353,10 +365,9 @@ def _elsewhere(directory: Path) -> list[str]:
     return [name for name, holder in holders.items() if holder is not None and holder.pid is None]
 
 
-def _result(directory: Path, elsewhere: list[str], *, stopped: int = 0, killed: int = 0) -> dict[str, Any]:
+def _result(directory: Path, elsewhere: list[str], stops: NodeStops) -> dict[str, Any]:
     return {
-        "stopped": stopped,
-        "killed": killed,
+        **msgspec.structs.asdict(stops),
         "purged": False,
         "directory": str(directory),
         "nodes": len(existing_nodes(directory)),
@@ -366,25 +377,51 @@ def _result(directory: Path, elsewhere: list[str], *, stopped: int = 0, killed: 
 
 def _down(directory: Path) -> dict[str, Any]:
     stop_restarter(directory)
-    stopped, killed = _stop(existing_nodes(directory))
-    return _result(directory, _elsewhere(directory), stopped=stopped, killed=killed)
+    stops = stop_nodes(existing_nodes(directory))
+    return _result(directory, _elsewhere(directory), stops)
 
 
-def _stop(nodes: list[Path]) -> tuple[int, int]:
-    """Stop those that run. Returns how many stopped by themselves, and how many were killed."""
-    running = {node: pid for node in nodes if (pid := running_pid(node)) is not None}
+def stop_nodes(nodes: list[Path]) -> NodeStops:
+    """Stop those that run."""
+    # The others keep the quorum only for a holder that has its signal already.
+    holders_first = sorted(nodes, key=lambda node: not any((node / VOLUMES).glob("*")))
+    running = {node: pid for node in holders_first if (pid := running_pid(node)) is not None}
     for node, pid in running.items():
         signal_holder(node, pid, signal.SIGTERM)
-    left = run_async(_until_gone(running, max(map(_stop_s, running), default=0) + LATE_S))
+    left = run_async(_until_stopped(running))
     killed = sum(signal_holder(node, pid, signal.SIGKILL) for node, pid in left.items())
     if left:
         run_async(_until_gone(left, 5.0))
-    return len(running) - killed, killed
+    return NodeStops(len(running) - killed, killed, [line for node in running for line in kills_at_stop(node)])
 
 
-def _stop_s(node: Path) -> int:
+async def stop_state(node: Path) -> StopState:
     try:
-        return load_config(node).stop_s
+        return await ask(node, STOP_STATE, Empty(), ASK_S)
+    except IdunnoError:  # it hangs, is about to exit, or is of a release that does not wait for apps
+        return StopState(has_apps=False, left_s=0.0)
+
+
+async def _until_stopped(running: dict[Path, int]) -> dict[Path, int]:
+    """Returns the nodes that are late. Only one that reports its stop gets the time for apps."""
+    clock = asyncio.get_running_loop().time
+    usual_end_s = clock() + max(map(_stop_without_apps_s, running), default=0)
+    reported_ends_s: dict[Path, float] = {}
+
+    async def ask_for_end(node: Path) -> None:
+        if node not in reported_ends_s and (left_s := (await stop_state(node)).left_s):
+            reported_ends_s[node] = clock() + left_s
+
+    while running := await _until_gone(running, 1.0):
+        if clock() >= max(reported_ends_s.get(node, usual_end_s) for node in running) + LATE_S:
+            break
+        await asyncio.gather(*map(ask_for_end, running))
+    return running
+
+
+def _stop_without_apps_s(node: Path) -> int:
+    try:
+        return replace(load_config(node), app_stop_s=0).stop_s
     except InvalidArgument:  # the file was edited while the node ran, which must not keep it from being stopped
         return STOP_S
 

@@ -22,15 +22,13 @@ from idunno.gateway.http.proxies import TrustedProxies
 from idunno.gateway.protocols.registry import check_protocol
 from idunno.models.hosted.needs import CONTAINERS_FOR, checked_labels
 from idunno.models.hosted.sizes import size_in
+from idunno.models.hosted.stopping import VOLUME_STOP_TIMEOUT_S, WORK_S
 from idunno.node.system.disk import replace_file
 
 HTTP_ADDRESSES_MAX: Final = 64
 """Their sockets go to the gateway in one packet (ipc/packets.py)."""
 STOP_S: Final = 10
 """The longest that a stop takes, apart from waiting for load balancers, requests and apps."""
-APP_DRAIN_S: Final = 60
-APP_STOP_S: Final = 120
-"""The default stop timeout of an app with a volume."""
 CONFIG_FILE: Final = "node.toml"
 
 
@@ -148,7 +146,7 @@ class NodeConfig:
     serves. Set it to more than a load balancer needs to notice."""
     drain_s: int = 20
     """The most seconds that requests in flight get after that. An idle node does not wait."""
-    app_stop_s: int = APP_STOP_S
+    app_stop_s: int = VOLUME_STOP_TIMEOUT_S
     """The most seconds that an app gets to exit when this node
     [stops](../integrations/load-balancer.md#what-happens-at-a-stop), whatever its `--stop-timeout`.
     It also caps the 60 s that an app's requests get before that."""
@@ -223,7 +221,7 @@ class NodeConfig:
     @property
     def app_drain_s(self) -> int:
         """The time that the requests and background work of apps get at a stop."""
-        return max(self.drain_s, min(APP_DRAIN_S, self.app_stop_s))
+        return max(self.drain_s, min(int(WORK_S), self.app_stop_s))
 
     @property
     def stop_s(self) -> int:
@@ -383,7 +381,7 @@ def save_config(directory: Path, config: NodeConfig) -> None:
         del settings["containers"]
     if config.http_trusted_proxies == "127.0.0.1":  # likewise
         del settings["http_trusted_proxies"]
-    if config.app_stop_s == APP_STOP_S:  # likewise
+    if config.app_stop_s == VOLUME_STOP_TIMEOUT_S:  # likewise
         del settings["app_stop_s"]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

@@ -62,7 +62,7 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         key_faults=list(_key_faults(directory)),
         sandbox_forbids_moves=config.sandbox and forbids_moves(),
         access=keyless_findings(config),
-        service=unit_findings(directory, config.name),
+        service=unit_findings(directory, config.name, config.stop_s),
         is_noexec=bool(space.f_flag & os.ST_NOEXEC),
     )
     with ThreadPoolExecutor(1) as pool:

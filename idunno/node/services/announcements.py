@@ -43,7 +43,7 @@ def silent(_: str) -> None:
 
 def stopping(name: str) -> str:
     return (
-        f"node {name} is stopping: it finishes its requests, and finishes or returns its tasks; "
+        f"node {name} is stopping: it finishes its requests, finishes or returns its tasks, and stops its apps; "
         "press Ctrl-C again to exit immediately"
     )
 

@@ -145,6 +145,7 @@ def test_what_runs_elsewhere_is_neither_ended_nor_deleted(elsewhere: Path, start
     holder = start(sys.executable, "-c", HOLD, str(elsewhere))
     cluster = elsewhere.parent
     answer = {"stopped": 0, "killed": 0, "purged": False, "directory": str(cluster), "nodes": 1, "elsewhere": ["n1"]}
+    answer["warnings"] = []
     assert up_and_down.down(cluster) == answer
     assert up_and_down.down(cluster, purge=True) == answer
     assert (holder.poll(), (elsewhere / identity.IDENTITY_FILE).exists()) == (None, True)

@@ -191,3 +191,17 @@ def test_the_advice_for_a_second_name_removes_the_first_unit(idunno, install, tm
     ((_, *words),) = commands_in(install(*place, "--name", "second").error)
     idunno.ok(*words)
     assert install(*place, "--name", "second", "--json").json["units"][0]["unit"] == "second.service"
+
+
+def test_doctor_names_a_unit_that_would_kill_a_stopping_app(idunno, install, node, tmp_path):
+    install("--system")
+    (unit,) = units.units_of(node, tmp_path / "system")
+    unit.write_text(re.sub(r"TimeoutStopSec=.*", "TimeoutStopSec=35", unit.read_text()))
+    (finding,) = unit_findings(node, "one", 190)
+    assert unit.name in finding.text
+    edit = write(unit.with_name(f"{unit.name}.d") / "override.conf", "[Service]\nTimeoutStopSec=5min\n")
+    assert unit_findings(node, "one", 190) == []
+    edit.unlink()
+    remedy = commands_in(finding.next)[0]
+    idunno(*remedy[remedy.index("service") :])
+    assert unit_findings(node, "one", 190) == []

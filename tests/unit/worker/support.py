@@ -122,7 +122,7 @@ class FakeRunner:
     """A process whose tasks end when the test says so."""
 
     def __init__(self, world: Processes) -> None:
-        self.world, self.alive = world, True
+        self.world, self.alive, self.is_closed = world, True, False
         self.last_request_s, self.cores_used, self.task_threads = 0.0, world.cores_used, 0
         self.on_exit: Callable[[bool], None] = lambda had_requests: None
         self.ending: asyncio.Future[TaskResult] | None = None
@@ -193,7 +193,8 @@ class FakeRunner:
 
     async def close(self) -> None:
         self.alive = False
-        self.world.closed += 1
+        self.world.closed += not self.is_closed
+        self.is_closed = True
 
 
 class Processes:

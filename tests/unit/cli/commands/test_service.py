@@ -32,7 +32,7 @@ def test_a_unit_starts_the_node_at_boot_as_its_owner_and_after_its_death(idunno,
     words = shlex.split(read["Service"]["ExecStart"].replace("%%", "%"))
     assert words == [sys.executable, "-P", "-m", "idunno.node", "--dir", str(node).replace("$", "$$")]
     assert (read["Service"]["Restart"], read["Service"]["User"]) == ("on-failure", node.owner())
-    assert read["Service"]["TimeoutStopSec"] == "35"  # longer than a drain and the rest of a stop
+    assert read["Service"]["TimeoutStopSec"] == "195"  # longer than a drain, an app's shutdown and the rest of a stop
     assert (file.parent / "multi-user.target.wants" / file.name).resolve() == file
     assert install(idunno, node, "--system").json["units"] == [unit]
 

@@ -91,6 +91,7 @@ def test_a_purge_deletes_what_up_made_and_nothing_else(up: Callable[[], dict[str
         "directory": str(cluster),
         "nodes": 3,
         "elsewhere": [],
+        "warnings": [],
     }
     assert not cluster.exists()
 
