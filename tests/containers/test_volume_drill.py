@@ -3,6 +3,7 @@
 import pytest
 
 from tests.cluster.volumes.drill import Drill
+from tests.cluster.volumes.way_back import WayBack
 
 pytestmark = pytest.mark.cluster
 
@@ -10,3 +11,11 @@ pytestmark = pytest.mark.cluster
 @pytest.mark.timeout(900)
 def test_no_acknowledged_row_is_lost_and_there_is_one_writer(tmp_path, web):
     Drill(tmp_path, web).run()
+
+
+def test_an_owner_gets_earlier_files_back(cluster, tmp_path, web):
+    owner = WayBack(cluster, tmp_path, web)
+    owner.undo_a_migration()
+    owner.undo_one_that_the_old_version_cannot_read()
+    owner.edit_the_files()
+    owner.copy_during_a_request()

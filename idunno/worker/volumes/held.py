@@ -39,7 +39,7 @@ FIRST_COPY_S: Final = 30.0
 """After the volume is opened, and after a copy has failed once."""
 CHECK_S: Final = 5.0
 ROLLOUT_COPY_S: Final = 300.0
-"""A rollout goes on without its copy if the work before the stop takes longer, or the copy fails."""
+"""A rollout goes on without its copy if that fails, or takes longer until the app's stop."""
 MISSING: Final = "this node's disk lacks the folder of its volume: see `idunno docs volumes`"
 
 

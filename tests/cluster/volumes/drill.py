@@ -75,18 +75,21 @@ class Drill:
         self.given_up: set[str] = set()  # by the restore
         self.numbers = itertools.count()
 
-    def run(self, *, is_whole: bool = True) -> None:
+    def steps(self, *, is_whole: bool) -> list:
         steps = [self.change_versions, self.move, self.stop_holder, self.heal_partition, self.leave]
         if is_whole and not self.image:  # they are slow, and the same for a container
             steps += [self.start_slowly, self.restart_each_node]
         if is_whole:  # it waits for a lease to run out
             steps.append(self.lose_holder)
+        return steps
+
+    def run(self, *, is_whole: bool = True) -> None:
         for name, address in self.addresses.items():
             self.cluster.configure(name, http=address)
         with closing(Switch(self.cluster)) as self.switch, self.cluster:
             self.cluster.command("config", "notes", "--volume", "./data/")
             self.deploy("1")
-            for step in steps:
+            for step in self.steps(is_whole=is_whole):
                 step()
                 self.check_rows()
             self.delete()

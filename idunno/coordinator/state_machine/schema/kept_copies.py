@@ -10,6 +10,8 @@ from idunno.coordinator.state_machine.schema.volumes import COPIES_KEPT, VolumeC
 from idunno.models.hosted.volumes import BUSY, CLEAN, KILLED
 
 VERSIONS_KEPT: Final = 5
+PERIODS_MAX: Final = 15
+"""Rollbacks can let a few versions take turns for ever."""
 CHANGES_KEPT: Final = 5
 HOURS_KEPT: Final = 6
 DAYS_KEPT: Final = 7
@@ -70,7 +72,7 @@ def _by_value(copies: Copies, now_ms: int) -> Iterator[VolumeCopy]:
 
 def _of_versions(copies: Copies) -> list[VolumeCopy]:
     """Those from before the first attempts to replace the last versions. A version that has served
-    again after a rollback has two first attempts."""
+    again after a rollback has a first attempt in each period."""
     firsts = []
     for position, (_, of_version) in enumerate(groupby(copies, lambda one: one.version)):
         period = list(of_version)
@@ -78,8 +80,10 @@ def _of_versions(copies: Copies) -> list[VolumeCopy]:
             firsts.append(attempts[-1])
         elif position:  # it was replaced without that copy
             firsts.append(period[0])
-    earliest = {one.version: one for one in firsts}
-    return [*firsts[:VERSIONS_KEPT], *list(earliest.values())[:VERSIONS_KEPT]]
+    versions = list(dict.fromkeys(one.version for one in firsts))[:VERSIONS_KEPT]
+    wanted = [one for one in firsts if one.version in versions]
+    earliest = {one.version: one for one in wanted}
+    return [*wanted[:PERIODS_MAX], *earliest.values()]
 
 
 def _by_age(copies: Copies, now_ms: int, step_ms: int, steps: int) -> list[VolumeCopy]:

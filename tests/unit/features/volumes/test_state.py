@@ -196,10 +196,10 @@ def test_a_missing_folder_is_restored_from_a_chosen_copy(world):
     assert (volume(world).holder, volume(world).source, problems(world)) == (N2, 1, [])
 
 
-def test_three_copies_stay_with_the_one_before_a_rollout(world):
+def test_the_three_newest_copies_stay_with_the_one_before_a_rollout(world):
     first, shared, dropped = copy(world, precedes_rollout=True), copy(world), copy(world)
-    copy(world, shared), copy(world)
-    assert [one.number for one in volume(world).copies] == [5, 4, 1]
+    copy(world, shared), copy(world), copy(world)
+    assert [one.number for one in volume(world).copies] == [6, 5, 4, 1]
     for _ in range(12):
         deploy(world, NO_ACCESS)
     world.do(c.RemoveOrphan(first, 1), SYSTEM)
