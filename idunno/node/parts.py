@@ -47,7 +47,7 @@ from idunno.features.streams.service.handlers import StreamService
 from idunno.features.volumes.service.arrivals import Arrivals
 from idunno.features.volumes.service.handlers import VolumeService
 from idunno.features.volumes.service.moves import VolumeMoves
-from idunno.features.volumes.service.replacements import Replacements
+from idunno.features.volumes.service.replacements import VolumeReplacements
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
 from idunno.grep.service import GrepService
@@ -356,7 +356,7 @@ class Parts:
         self.volume_moves: VolumeMoves = VolumeMoves(
             self.context, self.scheduler.leading, Arrivals(self.context, self.agent)
         )
-        replacements = Replacements(self.context, self.volume_moves, self.agent.host, unconfined)
+        replacements = VolumeReplacements(self.context, self.volume_moves, self.agent.host, unconfined)
         VolumeService(self.context, self.volume_moves, replacements)
         ModelSetups(self.context, self.proofs)
         self.requests: DurableRequests | None = None

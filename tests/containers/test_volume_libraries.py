@@ -138,7 +138,7 @@ class LibraryDrill(Drill):
 
 
 @pytest.mark.parametrize("place", ["sandbox", "container"])
-def test_no_write_is_lost_and_the_libraries_open_every_clean_copy(tmp_path, engine, place):
+def test_no_write_is_lost_and_the_libraries_open_every_clean_copy(tmp_path, engine, place, record_property):
     image = web_image_with(" ".join(PACKAGES))
     drill = LibraryDrill(tmp_path, image if place == "container" else "")
     drill.run()
@@ -146,7 +146,7 @@ def test_no_write_is_lost_and_the_libraries_open_every_clean_copy(tmp_path, engi
     copies = json.loads(
         engine.podman("run", "--rm", "--network=none", mount, image, "python", "-c", STORES + OPEN_COPIES)
     )
-    print(f"{len(drill.acknowledged)} acknowledged writes, {len(copies)} copies")
+    record_property("writes and copies", (len(drill.acknowledged), len(copies)))
     assert len(copies) > 10
     for found in copies:
         assert found["sqlite"] == found["duckdb"] == found["chroma"] == found["eager"]

@@ -29,6 +29,7 @@ from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_fil
 from idunno.coordinator.state_machine.volume_changes import (
     check_next_version,
     check_no_jobs,
+    check_no_replacement,
     confine_to_holder,
     remove_volume,
 )
@@ -122,6 +123,7 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
     old = machine.registry.versions(command.model)
     if not machine.registry.earlier_result(command.model, caller.request):
         check_no_jobs(machine, command.model)
+        check_no_replacement(machine.volumes.find(command.model))
     done = machine.registry.rollback(
         command, caller.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
     )

@@ -48,6 +48,7 @@ def check_next_version(machine: MachineState, command: Deploy) -> None:
         counts = WorkerCounts(command.workers_wanted, command.workers_min, command.workers_max)
         check_one_process(command.model, counts, is_trial=command.trial is not None, is_strict=command.strict)
         check_no_jobs(machine, command.model)
+        check_no_replacement(machine.volumes.find(command.model))
 
 
 def check_no_jobs(machine: MachineState, model: str) -> None:
@@ -158,8 +159,8 @@ def _add_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> 
         copies = kept_copies.kept_in_version_9(copies)
     else:
         limit = kept_copies.space_limit(machine.configs.of(volume.model).volume_limit)
-        pinned = volume.replacement.copy if volume.replacement else 0
-        copies = kept_copies.kept(copies, machine.now_ms, limit, machine.stored_size, pinned)
+        restored = volume.replacement.copy if volume.replacement else 0
+        copies = kept_copies.kept(copies, machine.now_ms, limit, machine.stored_size, restored)
     return replace(_with_copies(machine, volume, copies), source=copy.number)
 
 
@@ -226,9 +227,9 @@ def _release(machine: MachineState, command: v.ReleaseVolume, caller: Caller) ->
 # -- restoring and deleting ------------------------------------------------------------------------
 
 
-def check_no_replacement(volume: VolumeRecord) -> None:
+def check_no_replacement(volume: VolumeRecord | None) -> None:
     """Raises Conflict."""
-    if volume.open_replacement is not None:
+    if volume is not None and volume.open_replacement is not None:
         model = volume.model
         raise Conflict(f"the files of {model} are being replaced: wait for that; see `idunno volume show {model}`")
 
@@ -269,7 +270,7 @@ def _delete_copy(machine: MachineState, command: v.DeleteCopy, caller: Caller) -
         check_no_replacement(volume)
         if copy.number in (volume.source, volume.newest_copy):
             raise Conflict(
-                f"{volume.model} needs copy {copy.number} if its holder is lost: delete it once there is a newer one"
+                f"{volume.model} needs copy {copy.number} if its holder is lost: delete it after the files have changed"
             )
         return store(machine, _with_copies(machine, volume, tuple(one for one in volume.copies if one is not copy)))
 

@@ -14,8 +14,9 @@ from idunno.coordinator.state_machine.fitting import why_volume_is_away
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.commands import Rollback
+from idunno.coordinator.state_machine.schema.effects import ModelChanged
 from idunno.coordinator.state_machine.schema.names import upload_name
-from idunno.coordinator.state_machine.schema.records import deployer_of
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, deployer_of
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.volumes import Replacement, VolumeCopy, VolumeRecord
 from idunno.coordinator.state_machine.state.registry import ERROR_MAX
@@ -57,7 +58,7 @@ def check_uploader(machine: MachineState, model: str, actor: Actor) -> None:
 def rollback_version(machine: MachineState, model: str, copy: VolumeCopy) -> int:
     """The version that served at the copy; 0 if it serves now. Raises NotFound, Conflict."""
     version = machine.registry.version(model, copy.version)
-    if version is None or version.denied:
+    if version is None or version.denied or version.before == NEVER_SERVED:
         raise NotFound(f"the version of copy {copy.number} is not known, or cannot serve: see `idunno models {model}`")
     if version is machine.registry.get(model):
         return 0
@@ -98,10 +99,14 @@ def _end(machine: MachineState, command: v.EndReplacement, caller: Caller) -> Do
         return Done(changed=False)
     if not replacement.copy:
         machine.remove_files(list(replacement.files))
+    ended = replace(replacement, files=())
     if not error:
-        volume = replace(volume, source=replacement.copy or volume.source)
+        volume = replace(volume, source=replacement.copy or volume.source, replacement=ended)
+        machine.volumes.put(volume)  # or its own rollback would be refused
         error = _start_again(machine, volume, replacement.version, caller)
-    return store(machine, replace(volume, replacement=Replacement(replacement.request, error=error)))
+    machine.volumes.put(replace(volume, replacement=replace(ended, error=error)))
+    machine.emit(ModelChanged(volume.model))
+    return Done()
 
 
 def _start_again(machine: MachineState, volume: VolumeRecord, version: int, caller: Caller) -> str:

@@ -111,7 +111,7 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
     restored = work(lambda cluster: cluster.restore_volume(name, copy=planned.number, **options))
     result(restored, f"the volume of {name} is restored from {in_words(restored)}")
     if is_held:
-        _show_undo(work(lambda cluster: cluster.volume(name)))
+        _show_undo(work(lambda cluster: cluster.volume(name)), rollback=rollback)
 
 
 @volume.command("delete", example="idunno volume delete notes")
@@ -154,9 +154,10 @@ def _note_version(name: str, copy: VolumeCopyInfo, *, rollback: bool) -> None:
         )
 
 
-def _show_undo(info: VolumeInfo) -> None:
+def _show_undo(info: VolumeInfo, *, rollback: bool = False) -> None:
     if before := next((one for one in info.copies if one.precedes_restore), None):
-        note(f"to get its earlier files back: `idunno volume restore {info.model} --copy {before.number}`")
+        command = f"idunno volume restore {info.model} --copy {before.number}" + " --rollback" * rollback
+        note(f"to get its earlier files back: `{command}`")
 
 
 def _show_all(volumes: list[VolumeInfo]) -> None:
@@ -174,7 +175,9 @@ def _show(info: VolumeInfo) -> None:
     click.echo(f"state  {info.state}" + (info.reason and f": {escaped(info.reason)}"))
     click.echo(f"size   {size}, of at most {exact_size(info.limit)}")
     if info.copies_size:
-        click.echo(f"copies {render.size(info.copies_size)} together, of at most {exact_size(info.copies_limit)}")
+        click.echo(
+            f"copies {render.size(info.copies_size)} together; old ones go above {exact_size(info.copies_limit)}"
+        )
     for copy in info.copies:
         click.echo(f"{in_words(copy)}: {', '.join(_facts(copy))}")
     if not info.copies:

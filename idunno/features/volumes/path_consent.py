@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from idunno.base.errors import Incompatible
 from idunno.cli.common.running import agree, can_ask, note
+from idunno.features.volumes.path_changes import PATH_CHANGE, PlannedMove
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -13,8 +14,6 @@ if TYPE_CHECKING:
 
 async def warn_of_paths(cluster: Cluster, model: str, node: str = "") -> bool:
     """Returns whether it has warned. Raises NotFound, PermissionDenied."""
-    from idunno.features.volumes.path_changes import PATH_CHANGE, PlannedMove  # it would slow every command
-
     try:
         change = await cluster._call(PATH_CHANGE, PlannedMove(model, node))
     except Incompatible:  # the node is of 0.6.0, where every restart changes them

@@ -30,7 +30,9 @@ def unpack(source: BinaryIO, folder: Path, root_id: int | None, limit: int, rese
         if total > limit:
             raise OSError(errno.EDQUOT, "the files exceed the size limit of the volume")
         if total > PIECE_BYTES_MAX and shutil.disk_usage(folder).free < reserve_bytes:
-            raise OSError(errno.ENOSPC, "the disk has no room for them beside the present files")
+            raise OSError(
+                errno.ENOSPC, f"beside the present files, they leave under {reserve_bytes >> 30} GiB of the disk"
+            )
 
     packing.unpack(source, folder / INCOMING, root_id, count)
     if not os.path.lexists(folder / INCOMING / PLACES_FILE):  # or the next start would count as the first

@@ -61,7 +61,7 @@ class Places:
         """The place of a path, which is filled from `original` at its first use. `spellings`: all
         that mean this path, the most portable one first."""
         own = posixpath.normpath(path)
-        known = next(filter(None, map(self._find, [own, *spellings])), "")
+        known = next(filter(None, map(self.find, [own, *spellings])), "")
         name = known or _default_place(spellings[0] if spellings else own)
         place = self._with_parents(name)
         is_file = _is_file(path, place, original)
@@ -84,7 +84,7 @@ class Places:
         self._record(dict.fromkeys([*spellings, own], name) | self._known, self._originals | {name: fingerprint})
         return Place(place, is_file)
 
-    def _find(self, spelling: str) -> str:
+    def find(self, spelling: str) -> str:
         """A path in a folder of the volume has its place there."""
         path = PurePosixPath(spelling)
         for one in (path, *path.parents):
@@ -184,8 +184,8 @@ class Places:
 
 def stored_at(top: Path, paths: Sequence[str]) -> list[str]:
     """Where the volume has these paths, or will have them. This changes nothing."""
-    known, _ = _read(top / PLACES_FILE)
-    return [known.get(path) or _default_place(path) for path in map(posixpath.normpath, paths)]
+    places = Places(top, warn=lambda text: None)
+    return [places.find(path) or _default_place(path) for path in map(posixpath.normpath, paths)]
 
 
 def copy_record(source: Path, target: Path) -> None:

@@ -148,11 +148,13 @@ def unless_repeated(copy: VolumeCopy, volume: VolumeRecord) -> VolumeCopy | None
     last = volume.source_copy
     if last is None or last.files != copy.files:
         return copy
-    if last.consistency in (CLEAN, KILLED):  # the same bytes are no better and no worse
+    # The same bytes are no better and no worse, unless the open request has finished with them.
+    is_restored = last.number != volume.newest_copy
+    if last.consistency in (CLEAN, KILLED) or is_restored:
         copy = replace(copy, consistency=last.consistency)
     is_first_attempt = copy.precedes_rollout and not (last.precedes_rollout and last.version == copy.version)
     has_news = is_first_attempt or copy.precedes_restore or copy.consistency != last.consistency
-    return copy if has_news or last.number != volume.newest_copy else None
+    return copy if has_news or is_restored else None
 
 
 def _source(helper: Helper, part: Part) -> Source:

@@ -55,7 +55,9 @@ class HeldVolume:
         """Set it when the record may have changed."""
         self.is_missing = self._is_open = False
         self._error = ""
-        self._claimant = 0  # as in rule 1
+        last = holding.record.replacement
+        self._claimant = last.version if last and self.is_rollout(last.version) else 0  # as in rule 1
+        self._copied_starts = -1  # the processes of which all writes are in a copy
         self._tasks = Tasks()
         self._tasks.begin(self._follow_record(), f"volume {holding.model}")
         self._tasks.begin(self._copy_for_ever(), f"copies of volume {holding.model}")
@@ -136,10 +138,10 @@ class HeldVolume:
             self.changed.clear()
             try:
                 await self._open()
-                if self._is_open:
-                    await self._replace_files()
                 if self._is_open and self.holding.record.must_release:
                     await self._copies.release()
+                elif self._is_open:
+                    await self._replace_files()
             except IdunnoError as error:
                 self._on_error(error)
             with suppress(IdunnoError):  # it is repeated
@@ -174,7 +176,9 @@ class HeldVolume:
             # The serving version must not start first, and repeat its migration.
             self._claimant = replacement.version or self._claimant
             await self._replacements.carry_out(replacement)
-            self.writer.quota = VolumeQuota(self.holding.model)
+            if replacement.version not in self._versions():  # a later rollback needs its own copy
+                self.leave(replacement.version)
+            self.writer.quota, self._copied_starts = VolumeQuota(self.holding.model), -1
         await self._replacements.remove_leftovers()
 
     async def _report(self) -> None:
@@ -204,15 +208,15 @@ class HeldVolume:
             self.changed.set()
 
     async def _copy_for_ever(self) -> None:
-        pause_s, copied_starts = FIRST_COPY_S, -1  # the processes of which all writes are in a copy
+        pause_s = FIRST_COPY_S
         while True:
             await asyncio.sleep(pause_s)
-            if not self._is_open or (copied_starts == self.writer.starts and not self._error):
+            if not self._is_open or (self._copied_starts == self.writer.starts and not self._error):
                 continue
             ended, had_error = self.writer.starts - bool(self.writer.running), bool(self._error)
             try:
                 await self._copy(self.writer.paused)
-                pause_s, copied_starts = COPY_S, ended
+                pause_s, self._copied_starts = COPY_S, ended
             except IdunnoError:  # it is reported
                 pause_s = COPY_S if had_error else FIRST_COPY_S
 

@@ -111,7 +111,6 @@ class WayBack:
     def run(self, *words, fails=False):
         process = self.cluster.start(*words)
         output = "".join(process.communicate(timeout=180))
-        print("$ idunno", *words, f"\n{output}")
         assert bool(process.returncode) == fails, output
         return output
 

@@ -13,6 +13,7 @@ VERSIONS_KEPT: Final = 5
 PERIODS_MAX: Final = 15
 """Rollbacks can let a few versions take turns for ever."""
 CHANGES_KEPT: Final = 5
+KILLS_KEPT: Final = 3
 HOURS_KEPT: Final = 6
 DAYS_KEPT: Final = 7
 HOUR_MS: Final = 3_600_000
@@ -32,17 +33,18 @@ def space_of(copies: Iterable[VolumeCopy], size_of: SizeOf) -> int:
     return sum(map(size_of, {name for copy in copies for name in copy.files}))
 
 
-def kept(copies: Copies, now_ms: int, limit: int, size_of: SizeOf, pinned: int = 0) -> tuple[VolumeCopy, ...]:
-    """The most valuable ones that fit into `limit` bytes, but at least COPIES_KEPT. `pinned`: the
-    number of one that stays in any case."""
+def kept(copies: Copies, now_ms: int, limit: int, size_of: SizeOf, restored: int = 0) -> tuple[VolumeCopy, ...]:
+    """The essential ones, and the most valuable others that fit into `limit` bytes, but at least
+    COPIES_KEPT. `restored`: the number of the last restore's copy."""
+    essential = _essential(copies, restored)
     numbers, parts, space = set[int](), set[str](), 0
-    for copy in _by_value(copies, now_ms):
+    for copy in (*essential, *_by_value(copies, now_ms)):
         added = sum(map(size_of, set(copy.files) - parts))
-        if len(numbers) < COPIES_KEPT or not added or space + added <= limit:
+        if copy in essential or len(numbers) < COPIES_KEPT or not added or space + added <= limit:
             numbers.add(copy.number)
             parts.update(copy.files)
             space += added
-    return tuple(copy for copy in copies if copy.number in numbers or copy.number == pinned)
+    return tuple(copy for copy in copies if copy.number in numbers)
 
 
 def kept_in_version_9(copies: tuple[VolumeCopy, ...]) -> tuple[VolumeCopy, ...]:
@@ -51,15 +53,25 @@ def kept_in_version_9(copies: tuple[VolumeCopy, ...]) -> tuple[VolumeCopy, ...]:
     return newest if before_rollout is None or before_rollout in newest else (*newest[:-1], before_rollout)
 
 
+def _essential(copies: Copies, restored: int) -> list[VolumeCopy]:
+    """Those that undo a loss, the last change, or what a rollback has left behind."""
+    newest = copies[0]
+    groups = (
+        [newest],
+        [one for one in copies if one.consistency == CLEAN],
+        _before_changes(copies),
+        [one for one in _of_versions(copies) if one.version == newest.version],
+        [one for one in copies if one.number == restored],
+    )
+    return [group[0] for group in groups if group]
+
+
 def _by_value(copies: Copies, now_ms: int) -> Iterator[VolumeCopy]:
     """Those that are worth keeping. One may come several times."""
-    before_changes = [one for one in copies if one.precedes_rollout or one.precedes_restore]
-    after_kills = [one for one in copies if one.consistency == KILLED]
     groups = (
-        copies[:1],
-        [*before_changes[:1], *_of_versions(copies)],
-        before_changes[:CHANGES_KEPT],
-        after_kills[:1],
+        _of_versions(copies),
+        _before_changes(copies)[:CHANGES_KEPT],
+        [one for one in copies if one.consistency == KILLED][:KILLS_KEPT],
         copies[:COPIES_KEPT],
         _by_age(copies, now_ms, HOUR_MS, HOURS_KEPT),
         _by_age(copies, now_ms, DAY_MS, DAYS_KEPT),
@@ -68,6 +80,10 @@ def _by_value(copies: Copies, now_ms: int) -> Iterator[VolumeCopy]:
         yield from group
         for marked in (one for one in group if one.consistency in (BUSY, KILLED)):
             yield from _last_clean_before(marked, copies)
+
+
+def _before_changes(copies: Copies) -> list[VolumeCopy]:
+    return [one for one in copies if one.precedes_rollout or one.precedes_restore]
 
 
 def _of_versions(copies: Copies) -> list[VolumeCopy]:

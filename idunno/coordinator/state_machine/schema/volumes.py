@@ -32,7 +32,7 @@ class VolumeCopy(Record, frozen=True):
 
 
 class Replacement(Record, frozen=True):
-    """A restore or upload on a living holder. Only its outcome stays once it has ended."""
+    """A restore or upload on a living holder."""
 
     request: str
     files: tuple[str, ...] = ()  # the stored parts to unpack; empty: it has ended

@@ -20,7 +20,7 @@ FRESH_COPY_S: Final = 600.0
 async def warn_if_marked(client: Base, model: str, copy: VolumeCopyInfo) -> None:
     if copy.consistency not in FLAWS:
         return
-    earlier = (one for volume in await volumes_of(client, model) for one in volume.copies if one.number < copy.number)
+    earlier = (one for volume in await _for_notice(client, model) for one in volume.copies if one.number < copy.number)
     clean = next((one for one in earlier if one.consistency == CLEAN), None)
     log.warning(
         "warning: copy %d of %s was %s, so a file may be half written%s",
@@ -34,12 +34,13 @@ async def warn_if_marked(client: Base, model: str, copy: VolumeCopyInfo) -> None
 async def refresh_copies(client: Base) -> None:
     """For a backup: ask each holder for a fresh copy, or say how old the last one is."""
     for volume in await volumes_of(client):
+        log.info("copying the volume of %s", volume.model)
         try:
             fresh = await client._call(api.GET_COPY, api.ByCopy(volume.model), client._deadline(FRESH_COPY_S))
         except IdunnoError as error:
             has = f"only {in_words(volume.copies[0])}" if volume.copies else "no copy"
             why = volume.reason or error
-            log.warning("warning: of the volume of %s, the backup has %s: %s", volume.model, has, why)
+            log.warning("warning: the volume of %s has %s for this backup: %s", volume.model, has, why)
         else:
             await warn_if_marked(client, volume.model, fresh.info)
 
@@ -49,7 +50,7 @@ async def explaining_files(client: Base, model: str, version: int) -> AsyncItera
     """The context of a rollback to this version."""
 
     async def explain(*, has_failed: bool) -> None:
-        for volume in await volumes_of(client, model):
+        for volume in await _for_notice(client, model):
             log.warning("%s", "\n".join(way_back(volume, version, has_failed=has_failed)))
 
     try:
@@ -58,3 +59,12 @@ async def explaining_files(client: Base, model: str, version: int) -> AsyncItera
         await explain(has_failed=True)
         raise
     await explain(has_failed=False)
+
+
+async def _for_notice(client: Base, model: str) -> list[VolumeInfo]:
+    """A notice must not fail a command that has done its work."""
+    try:
+        return await volumes_of(client, model)
+    except IdunnoError as error:
+        log.warning("warning: whether %s has a volume with copies is not known: %s", model, error)
+        return []

@@ -21,6 +21,7 @@ BYTES_MAX: Final = 32 * 10**9
 
 def entries_of(top: Path, limit: int) -> list[Entry]:
     """Each folder comes before its entries. `limit`: that of the volume."""
+    whose = "the volume" if limit <= BYTES_MAX else "an upload"
     entries, size, limit = [Entry("", copies.FOLDER)], 0, min(limit, BYTES_MAX)
     first_paths: dict[tuple[int, int], str] = {}
     for folder in (one for one in entries if one.kind == copies.FOLDER):
@@ -35,7 +36,7 @@ def entries_of(top: Path, limit: int) -> list[Entry]:
             size += max(copies.ENTRY_BYTES, min(entry.size, allocated))
             if size > limit:
                 raise InvalidArgument(
-                    f"{top} has over {limit / 1e6:,g} MB, which is the limit: see `idunno docs volumes`"
+                    f"{top} has over {limit / 1e6:,g} MB, the limit of {whose}: see `idunno docs volumes`"
                 )
     return entries
 

@@ -25,11 +25,13 @@ def state_of(machine: MachineState, volume: VolumeRecord) -> str:
 
 def volume_info(machine: MachineState, volume: VolumeRecord, now_ms: int, size: int | None = None) -> VolumeInfo:
     config = machine.configs.of(volume.model)
+    replacement_error = volume.replacement.error if volume.replacement else ""
     reasons = (
         why_volume_is_away(machine, volume.model),
         volume.target and f"it moves to {machine.roster.name(volume.target)}",
         volume.error and f"{volume.holder_name} cannot {'copy' if volume.is_open else 'open'} it: {volume.error}",
         volume.move_error and f"its last move was called off: {volume.move_error}",
+        replacement_error and f"its last restore or put has failed; {replacement_error}",
         "it is full" if volume.is_full else "",
     )
     return VolumeInfo(

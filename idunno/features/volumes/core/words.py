@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from idunno.models.hosted.volumes import BUSY, KILLED
@@ -28,8 +29,7 @@ def way_back(volume: VolumeInfo, version: int, *, has_failed: bool) -> Iterator[
     """The lines that follow a rollback to this version."""
     model = volume.model
     yield f"the files in the volume of {model} stay as they are; `idunno volume show {model}` lists their copies"
-    of_version = [one for one in volume.copies if one.version == version]
-    attempts = [one for one in of_version if one.precedes_rollout]
+    attempts = _last_attempts(volume.copies, version)
     if not attempts:
         yield f"to go back to one: `idunno volume restore {model} --copy N`"
         return
@@ -39,3 +39,9 @@ def way_back(volume: VolumeInfo, version: int, *, has_failed: bool) -> Iterator[
         flaw = f", {FLAWS[copy.consistency]}" if copy.consistency in FLAWS else ""
         command = f"idunno volume restore {model} --copy {copy.number}" + " --rollback" * has_failed
         yield f"to get the files {which} ({age(copy)} old{flaw}): `{command}`"
+
+
+def _last_attempts(copies: list[VolumeCopyInfo], version: int) -> list[VolumeCopyInfo]:
+    """The copies before the attempts to replace the version, when it last served."""
+    periods = groupby((one for one in copies if one.precedes_rollout), lambda one: one.version)
+    return next((list(period) for its_version, period in periods if its_version == version), [])

@@ -27,7 +27,7 @@ from idunno.features.volumes.core.views import copy_info, state_of, volume_info
 from idunno.features.volumes.path_changes import PATH_CHANGE, PathChange, PlannedMove
 from idunno.features.volumes.service.moves import RESPONSE_S, VolumeMoves, end_of
 from idunno.features.volumes.service.path_changes import path_change
-from idunno.features.volumes.service.replacements import Replacements
+from idunno.features.volumes.service.replacements import VolumeReplacements
 from idunno.models.hosted.volumes import HISTORY_SINCE, LEASE_S, VOLUMES_SINCE
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
@@ -42,7 +42,7 @@ LEASE_MARGIN_S: Final = 5.0
 class VolumeService:
     """Registers its handlers."""
 
-    def __init__(self, node: NodeContext, moves: VolumeMoves, replacements: Replacements) -> None:
+    def __init__(self, node: NodeContext, moves: VolumeMoves, replacements: VolumeReplacements) -> None:
         self._replacements = replacements
         self._node, self._machine, self._moves = node, node.machine, moves
         self._lost_s: dict[tuple[int, int], float] = {}  # by id and epoch: when this node saw the holder removed

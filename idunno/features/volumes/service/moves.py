@@ -142,7 +142,9 @@ def end_of(call: Call[Any]) -> float:
 
 async def pause(model: str, end_s: float) -> None:
     if _now_s() + WAIT_S >= end_s:
-        raise DeadlineExceeded(f"the volume of {model} is still on its way: see `idunno volume show {model}`")
+        raise DeadlineExceeded(
+            f"the volume of {model} is not ready yet; the work goes on: see `idunno volume show {model}`"
+        )
     await asyncio.sleep(WAIT_S)
 
 

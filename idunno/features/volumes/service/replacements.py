@@ -19,7 +19,7 @@ from idunno.wire.calls import Call, Caller, Empty, Role, left_s
 from idunno.worker.hosting.host import ModelHost
 
 
-class Replacements:
+class VolumeReplacements:
     """Each call's request has a model and a request id. `unconfined`: why this node has no
     sandbox, or ""."""
 
@@ -74,7 +74,7 @@ class Replacements:
         if replacement is None or replacement.request != request:
             raise Conflict(f"another command has changed the volume of {volume.model} meanwhile: {show}")
         if replacement.error:
-            raise Conflict(f"this has failed for {volume.model}; {replacement.error}")
+            raise Conflict(f"replacing the files of {volume.model} has failed; {replacement.error}")
         if volume.open_replacement is None:
             return True
         if volume.is_missing or volume.holder not in self._machine.roster.present_nodes():

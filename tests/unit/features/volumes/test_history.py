@@ -87,7 +87,7 @@ def test_every_promised_copy_outlives_any_mix_of_events(world, seed):
     for _ in range(120):
         story.rng.choice([story.wait, story.wait, story.wait, story.deploy, story.rollback, story.restore])()
         assert {one.number for one in story.promised()} <= numbers(world)
-        assert len(numbers(world)) < 50
+        assert len(numbers(world)) < 60
         stored = world.machine.namespace.names(volume_directory("m", volume(world).id), "", 1_000)[0]
         assert set(stored) == {name for one in volume(world).copies for name in one.files}
 
@@ -97,6 +97,11 @@ def test_without_space_the_copies_around_a_bad_version_stay(limit, expected):
     versions = {1: 1, 2: 2}
     copies = [v.VolumeCopy(n, n, 10, (str(n),), n in versions, version=versions.get(n, 1)) for n in range(9, 0, -1)]
     assert [one.number for one in kept_copies.kept(copies, 10, limit, lambda name: 10)] == expected
+
+
+def test_without_space_the_copy_that_a_rollback_names_outranks_those_of_bad_versions():
+    copies = [v.VolumeCopy(n, n, 10, (str(n),), n < 4, version=n if n < 4 else 1) for n in range(5, 0, -1)]
+    assert [one.number for one in kept_copies.kept(copies, 10, 0, lambda name: 10)] == [5, 3, 1]
 
 
 def test_a_cluster_keeps_three_copies_until_its_upgrade():
@@ -141,6 +146,8 @@ def test_a_replacement_excludes_other_changes_until_its_own_report(world):
     by_holder(world, v.EndReplacement, "first")
     for command in (v.MoveVolume(*now(world), N2), v.ReplaceFiles(*now(world), 2), v.DeleteCopy("m", 1)):
         assert refused(world, command) is Conflict
+    with pytest.raises(Conflict):
+        deploy(world, NO_ACCESS)
 
 
 def test_an_upload_is_the_callers_own_and_reaches_no_secrets_of_another(world):
