@@ -1,4 +1,4 @@
-"""Whether an app's threads and tasks still work after its responses, so that a drain waits for them.
+"""Whether an app's threads and tasks still work after its responses. A drain waits for them.
 
 Their stacks tell. The daemon flag does not: a thread inherits it from FastAPI's pool, and a loop
 that never ends may lack it.

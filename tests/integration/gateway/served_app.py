@@ -3,9 +3,20 @@
 
 import asyncio
 import json
+import threading
 import time
 
 notes, gate = [], asyncio.Event()
+
+
+def save():
+    time.sleep(0.4)
+    notes.append("saved")
+
+
+async def save_later():
+    await asyncio.sleep(0.4)
+    notes.append("saved")
 
 
 async def app(scope, receive, send):
@@ -31,6 +42,14 @@ async def app(scope, receive, send):
     match path:
         case "/open":
             gate.set()
+        case "/thread":
+            threading.Thread(target=save).start()
+        case "/task":
+            asyncio.create_task(save_later())  # noqa: RUF006
+        case "/events":
+            await start(headers=[(b"Content-Type", b"text/event-stream")])
+            await receive()
+            return
         case "/block":
             print("blocked", flush=True)
             time.sleep(600)  # noqa: ASYNC251
@@ -52,5 +71,5 @@ async def app(scope, receive, send):
     await write(body, more=True)
     await write(b"")
     if path == "/background":
-        await asyncio.sleep(0.4)
+        await save_later()
         print("background", flush=True)
