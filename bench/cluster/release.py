@@ -64,6 +64,9 @@ class CheckoutNode(HttpCluster):
     def up(self) -> None:
         ports = "--port", str(self.port), "--http", str(self.port + 1)
         self.run("up", "--nodes", "1", "--dir", str(self.directory), *ports)
+        self.deploy()
+
+    def deploy(self) -> None:
         app, half, table = (self.directory / name for name in ("shop", "half.py", "rows.csv"))
         app.mkdir()
         (app / "main.py").write_text(BARE_APP)
