@@ -421,6 +421,7 @@ class ServeLoop:
             if is_from_agent:
                 request = self._pipe.read()
                 if request is None:
+                    ENDING.note_threads()
                     return
                 if not isinstance(request, Stop):  # a late Stop, sent before our response arrived
                     yield request

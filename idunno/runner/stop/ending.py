@@ -6,6 +6,7 @@ import signal
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -27,6 +28,7 @@ class Ending:
         self.folder = ""  # of that code
         self._is_armed = self._is_joining = False
         self._joined = threading.Event()
+        self._lines_before: set[tuple[str, int]] = set()
 
     @contextmanager
     def armed(self) -> Iterator[None]:
@@ -40,6 +42,11 @@ class Ending:
         except SystemExit as error:
             raise SystemExit(self.status or error.code) from None
         raise SystemExit(self.status)
+
+    def note_threads(self) -> None:
+        """Call it before any shutdown handler. A loop that begins later belongs to the shutdown."""
+        stacks = map(traceback.walk_stack, thread_frames().values())
+        self._lines_before = {(frame.f_code.co_filename, line) for stack in stacks for frame, line in stack}
 
     def begin(self) -> None:
         """Send SIGTERM, if the user's code has a handler. Any thread may call this."""
@@ -74,7 +81,7 @@ class Ending:
 
         frames = thread_frames()
         states = {
-            state_of(frames[one.ident])
+            state_of(frames[one.ident], self._lines_before)
             for one in threading.enumerate()
             if one.ident in frames and (not one.daemon or runs_code_in(self.folder, frames[one.ident]))
         }

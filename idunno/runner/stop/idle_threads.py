@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import linecache
 import traceback
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import cache
 from types import FrameType
 from typing import Final, Literal
@@ -14,16 +14,18 @@ _WAITING_MODULES: Final = ("threading", "queue")
 _PAUSES: Final = ("sleep", "wait", "get", "join")
 
 
-def state_of(top: FrameType) -> Literal["blocked", "sleeping", "working"]:
+def state_of(top: FrameType, before: Collection[tuple[str, int]]) -> Literal["blocked", "sleeping", "working"]:
     """Only another thread can wake a blocked one. A sleeping one is a timer, or between two rounds
-    of a loop."""
+    of a loop that ran before the stop. `before`: the files and lines in all stacks at that time."""
     callers = (one for one, _ in traceback.walk_stack(top) if one.f_globals.get("__name__") not in _WAITING_MODULES)
     caller = next(callers, None)
     if caller is None:  # also if its target is native code
         return "sleeping" if top.f_code.co_name == "wait" else "working"
     if caller is not top and top.f_locals.get("timeout") in (None, -1):
         return "blocked"
-    return "sleeping" if caller.f_lineno in _lines_between_rounds(caller.f_code.co_filename) else "working"
+    path = caller.f_code.co_filename
+    loop = _loops_by_pause(path).get(caller.f_lineno, ())
+    return "sleeping" if any((path, line) in before for line in loop) else "working"
 
 
 def runs_code_in(folder: str, top: FrameType) -> bool:
@@ -31,21 +33,30 @@ def runs_code_in(folder: str, top: FrameType) -> bool:
 
 
 @cache
-def _lines_between_rounds(path: str) -> set[int]:
-    """The lines with a pause at the start or end of a `while` loop."""
-    tree = ast.parse("".join(linecache.getlines(path)))
-    loops = [one for one in ast.walk(tree) if isinstance(one, ast.While)]
-    edges = [edge for loop in loops for edge in (loop.test, *_edges(loop.body))]
-    # Only the outermost call: in `save(paths.get(name))`, the thread works.
-    calls = filter(None, (next((one for one in ast.walk(edge) if isinstance(one, ast.Call)), None) for edge in edges))
-    return {one.lineno for one in calls if ast.unparse(one.func).rpartition(".")[2] in _PAUSES}
+def _loops_by_pause(path: str) -> dict[int, range]:
+    """The lines of each `while` loop, by that of a pause at its start or end. A loop that compares,
+    or has several conditions, may be working through a backlog."""
+    loops = {}
+    for loop in ast.walk(ast.parse("".join(linecache.getlines(path)))):
+        if isinstance(loop, ast.While) and not isinstance(loop.test, ast.Compare | ast.BoolOp):
+            for pause in filter(_is_pause, (loop.test, *_edges(loop.body))):
+                loops[pause.lineno] = range(loop.lineno, (loop.end_lineno or loop.lineno) + 1)
+    return loops
 
 
-def _edges(body: list[ast.stmt]) -> Iterator[ast.AST]:
-    for statement in body[:1] + body[1:][-1:]:
+def _is_pause(expression: ast.expr) -> bool:
+    """Only the outermost call counts: in `save(paths.get(name))`, the thread works."""
+    call = next((one for one in ast.walk(expression) if isinstance(one, ast.Call)), None)
+    return call is not None and ast.unparse(call.func).rpartition(".")[2] in _PAUSES
+
+
+def _edges(body: list[ast.stmt]) -> Iterator[ast.expr]:
+    for statement in body[:1] + body[-1:]:
         if isinstance(statement, ast.Try):
             yield from _edges(statement.body + statement.finalbody)
+            for handler in statement.handlers:
+                yield from _edges(handler.body)
         elif isinstance(statement, ast.If):
             yield statement.test
         elif isinstance(statement, ast.Expr | ast.Assign):
-            yield statement
+            yield statement.value

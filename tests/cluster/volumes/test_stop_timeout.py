@@ -1,0 +1,44 @@
+"""The stop timeout of a model.py that saves into its volume at its exit."""
+
+import pytest
+
+import idunno
+from tests.cluster.harness import Cluster, free_ports
+
+MODEL = """
+import atexit, os, pathlib, time
+
+saved = pathlib.Path("data/saved")
+
+def predict(steps: list[str]) -> list[str]:
+    if steps == ["hang"]:
+        atexit.register(time.sleep, 99)
+    if steps == ["save"]:
+        atexit.register(lambda: (time.sleep(2.5), saved.touch()))
+    return [f"{os.getpid()} {saved.exists()}" for _ in steps]
+"""
+
+
+def test_the_timeout_applies_to_the_running_process_and_a_kill_is_reported_once(tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/seed.txt").write_text("seed")
+    (tmp_path / "model.py").write_text(MODEL)
+    cluster, told = Cluster(1), []
+    cluster.configure("n1", http=f"127.0.0.1:{free_ports(1)}")
+    with cluster, idunno.connect(str(cluster.directory)) as client:
+        client.set_config("m", volumes=["data"])
+        client.deploy("m", tmp_path)
+        with pytest.raises(idunno.InvalidArgument, match="1 to 1800"):
+            client.set_config("m", stop_timeout=1801)
+
+        process = str(client.predict("m", ["hang"]))
+        client.set_config("m", stop_timeout=1)
+        assert str(client.predict("m", ["read"])) == process
+        client.deploy("m", tmp_path, told=told.append)
+
+        client.predict("m", ["save"])
+        client.set_config("m", env={"A": "1"}, unset=["stop-timeout"], told=told.append)
+        assert "True" in str(client.predict("m", ["read"]))
+    (warning,) = [text for text in told if "did not stop cleanly" in text]
+    assert "version 1" in warning
+    assert "idunno config m --stop-timeout" in warning
