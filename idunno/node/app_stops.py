@@ -58,6 +58,11 @@ class AppStops:
         self._stops.cap(drain_s=tasks_s, wait_s=self._config.app_stop_s, remedy=remedy)
         return self._config.app_stop_s if self._stops.living else 0
 
+    async def ended(self) -> None:
+        """Wait for the stops whose callers were cancelled. The cap bounds them."""
+        while any(one.phase != "serving" for one in self._stops.living):  # noqa: ASYNC110 - it has no event
+            await asyncio.sleep(POLL_S)
+
     @property
     def left_s(self) -> float:
         passed_s = max(0.0, asyncio.get_running_loop().time() - self._began_s)

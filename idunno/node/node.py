@@ -235,6 +235,7 @@ class Node(AdminParts):
     async def _end_work(self) -> None:
         """The snapshot is taken in the time that running tasks have to finish."""
         await asyncio.gather(self.agent.stop(TASKS_GRACE_S), self.driver.snapshot_before_stop(TASKS_GRACE_S))
+        await self._apps.ended()
 
     @property
     def is_late(self) -> bool:

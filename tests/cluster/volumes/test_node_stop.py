@@ -43,7 +43,8 @@ def test_down_stops_all_apps_at_once_with_a_quorum_and_reports_a_kill(tmp_path):
     with cluster, ThreadPoolExecutor() as pool:
         with idunno.connect(str(cluster.directory)) as client:
             for name in ("saves", "hangs"):
-                client.deploy(name, tmp_path, volumes=["data"], require=["disk"])
+                client.set_config(name, volumes=["data"])
+                client.deploy(name, tmp_path, require=["disk"])
         request = pool.submit(urllib.request.urlopen, f"http://127.0.0.1:{port}/web/saves/work", timeout=60)
         (work,) = until(lambda: files("work"), "the request")
         down = cluster.start("down", "--dir", str(cluster.directory))
