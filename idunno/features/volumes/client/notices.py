@@ -9,7 +9,7 @@ from typing import Final
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.client.connection.base import Base, log
 from idunno.features.volumes import api
-from idunno.features.volumes.api import VolumeCopyInfo
+from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
 from idunno.features.volumes.client import volumes_of
 from idunno.features.volumes.core.words import FLAWS, in_words, way_back
 from idunno.models.hosted.volumes import CLEAN

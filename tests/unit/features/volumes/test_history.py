@@ -17,10 +17,7 @@ from idunno.worker.volumes.copies import unless_repeated
 from tests.support.state_machine import ADMIN, BOB, N1, N2, SYSTEM, World
 from tests.unit.features.config.support import change, refused, serving, team
 from tests.unit.features.secrets.versions import MODEL, deploy
-from tests.unit.features.volumes import test_state
-from tests.unit.features.volumes.test_state import begin_move, by_holder, copy, fail, now, volume
-
-world = test_state.world
+from tests.unit.features.volumes.support import begin_move, by_holder, copy, fail, now, volume
 
 
 def numbers(world):

@@ -9,7 +9,6 @@ from idunno.coordinator.state_machine.permissions import may_read, may_read_bloc
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import volumes as v
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
-from idunno.coordinator.state_machine.schema.names import volume_directory
 from idunno.features.volumes.core import moves
 from idunno.features.volumes.core.problems import volume_problems
 from idunno.models.hosted.access import NO_ACCESS
@@ -28,58 +27,12 @@ from tests.support.state_machine import (
     SYSTEM,
     World,
     block,
-    machine_from,
-    snapshot_of,
 )
 from tests.unit.features.config.support import TO_BOB, change, refused, serving, team
 from tests.unit.features.secrets.versions import ROOT, deploy
+from tests.unit.features.volumes.support import begin_move, by_holder, copy, fail, now, stored_copy, volume
 
 PIN = c.SetApplication(ApplicationRecord("front", stages=(StageRecord(variants=(VariantRecord("m", 1),)),)))
-
-
-@pytest.fixture
-def world():
-    world = team(World.newest())
-    world.do(change(volumes=("data",)))
-    deploy(world, NO_ACCESS)
-    by_holder(world, v.OpenVolume)
-    yield world
-    restored = machine_from(snapshot_of(world.machine))
-    assert restored.digest() == world.machine.digest()
-    assert restored.references == world.machine.references
-
-
-def volume(world):
-    return world.machine.volumes.get("m")
-
-
-def now(world):
-    return "m", volume(world).id, volume(world).epoch
-
-
-def by_holder(world, kind, *fields, **named):
-    return world.do(kind(*now(world), *fields, **named), Actor(volume(world).holder, Role.NODE))
-
-
-def stored_copy(world, *shared, **more):
-    number = volume(world).next_copy
-    name = f"{volume_directory('m', volume(world).id)}{number}"
-    world.put(name, f"copy {number}", SYSTEM)
-    return v.VolumeCopy(number, world.now_ms, 10, (name, *shared), **more)
-
-
-def copy(world, *shared, **more):
-    by_holder(world, v.RecordCopy, made := stored_copy(world, *shared, **more))
-    return made.files[0]
-
-
-def begin_move(world, to=N2):
-    world.do(v.MoveVolume(*now(world), to))
-    world.do(v.AnswerMove(*now(world), to), SYSTEM)
-
-
-def fail(world, which):
-    world.do(c.SetPresence(which, "failed", world.machine.roster.node(which).boot, "silent"), SYSTEM)
 
 
 def workers(world):
