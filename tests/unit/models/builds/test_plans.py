@@ -9,15 +9,12 @@ import pytest
 
 import idunno
 from idunno.models.builds.here_documents import without_here_documents
-from idunno.models.builds.plans import plan_container
 from idunno.models.builds.versions import container_version
 from idunno.models.runs.dropped import dropped_flags
-from idunno.models.runs.options import ProjectOptions
 from idunno.models.runs.spec import RecordedFlags, run_spec
 from tests.containers.engine import write_files
+from tests.unit.models.builds.support import BASE, FLASK, plan_of, version_of
 
-BASE = "FROM base\nWORKDIR /app\nCOPY . .\n"
-FLASK = "from flask import Flask\napp = Flask(__name__)\n"
 COMPOSE = """services:
   worker: {build: {context: ., dockerfile: api/Dockerfile}, command: work}
   web:
@@ -32,15 +29,6 @@ COMPOSE = """services:
 @pytest.fixture(autouse=True)
 def in_project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-
-
-def plan_of(files, path=".", **options):
-    write_files(Path(), files)
-    return plan_container(path, ProjectOptions(container=True, path=path, **options), lambda name, path: "")
-
-
-def version_of(files, **options):
-    return container_version(plan_of(files, **options), None)
 
 
 @pytest.mark.parametrize("is_given", [False, True])

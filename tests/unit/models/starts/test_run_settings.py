@@ -5,7 +5,7 @@ import pytest
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.runs.supplied import unsupplied
-from tests.unit.models.builds.test_plans import BASE, FLASK, plan_of, version_of
+from tests.unit.models.builds.support import BASE, FLASK, plan_of, version_of
 
 
 @pytest.fixture(autouse=True)
