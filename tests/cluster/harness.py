@@ -58,6 +58,12 @@ _half = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 2
 _next_port = itertools.count(12_000 + _half * 10_000 + os.getpid() % 45 * 200, 16)
 
 
+def refuses(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) != 0
+
+
 def free_ports(count: int) -> int:
     """The first of `count` ports in a row that nobody uses."""
     for first in _next_port:

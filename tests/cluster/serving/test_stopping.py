@@ -5,13 +5,12 @@ import http.client
 import json
 import os
 import signal
-import socket
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Cluster, until
+from tests.cluster.harness import Cluster, refuses, until
 
 pytestmark = pytest.mark.cluster
 
@@ -23,12 +22,6 @@ def stream(query: str):
         time.sleep(0.05)
         yield word
 """
-
-
-def refuses(address: str) -> bool:
-    host, _, port = address.rpartition(":")
-    with socket.socket() as probe:
-        return probe.connect_ex((host, int(port))) != 0
 
 
 def test_a_stopping_node_finishes_its_streams_and_those_of_other_nodes(tmp_path: Path) -> None:

@@ -4,8 +4,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import idunno
-from tests.cluster.harness import Cluster, free_ports, until
-from tests.cluster.serving.test_stopping import refuses
+from tests.cluster.harness import Cluster, free_ports, refuses, until
 
 APP = """
 import atexit, os, pathlib, time
