@@ -11,7 +11,7 @@ from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
 from idunno.features.stops.api import STOPS, AskStops, KilledProcess, StopReport
 from idunno.node.system.context import NodeContext
 from idunno.wire.calls import Call, Method, Role
-from idunno.worker.child.stops import ProcessStop
+from idunno.worker.stopping.stops import ProcessStop
 
 OWN_STOPS: Final = Method("model.own-stops", AskStops, StopReport, Role.NODE)
 ASK_S: Final = 2.0

@@ -1,4 +1,4 @@
-"""The times of a process's orderly stop (docs/internals/decisions/0102-orderly-stop.md)."""
+"""The times of a process's orderly stop: see `idunno docs config`."""
 
 from __future__ import annotations
 

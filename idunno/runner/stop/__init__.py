@@ -1,1 +1,1 @@
-"""A process's side of its orderly stop. The agent keeps the time (worker/child/stops.py)."""
+"""A process's side of its orderly stop. The agent keeps the time (worker/stopping/stops.py)."""

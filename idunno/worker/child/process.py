@@ -79,12 +79,12 @@ from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.child.cpu_use import CpuUse
 from idunno.worker.child.hold import Holds
 from idunno.worker.child.responses import EXTENSION_MAX, EXTENSION_MIN_S, Responses, charged_s, error_of  # noqa: F401
-from idunno.worker.child.stated_times import load_timeout_s
-from idunno.worker.child.stops import EXIT_S, ProcessStop
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels, allocated_bytes
 from idunno.worker.hosting.own_folder import OwnFolder
 from idunno.worker.hosting.runner import ModelDied, NextTurn, ProcessRole
 from idunno.worker.hosting.shared_files import SharedFiles
+from idunno.worker.stopping.stated_times import load_timeout_s
+from idunno.worker.stopping.stops import EXIT_S, ProcessStop
 
 log = logging.getLogger("idunno.worker")
 

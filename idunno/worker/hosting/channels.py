@@ -19,8 +19,8 @@ from idunno.ipc import packets, replay_page, sample_page
 from idunno.ipc.activity import Activity
 from idunno.ipc.inference import BatchResponse, encode
 from idunno.models.signature import Signature
-from idunno.worker.child.stops import Stops
 from idunno.worker.hosting.own_folder import OwnFolders
+from idunno.worker.stopping.stops import Stops
 
 _NUMBERS: Final[Iterator[int]] = itertools.count(1)
 

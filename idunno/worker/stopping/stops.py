@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from idunno.base.tasks import abandon
 from idunno.ipc.spawn import ending
 from idunno.models.hosted.stopping import EXIT_WORK_CUT, STOP_TIMEOUT_MAX_S, WORK_S, stop_timeout_s
-from idunno.worker.child.stated_times import stop_grace_s
+from idunno.worker.stopping.stated_times import stop_grace_s
 
 if TYPE_CHECKING:
     from idunno.sandbox.host.sandboxes import Sandbox

@@ -1,0 +1,1 @@
+"""The orderly stop of a worker's processes."""
