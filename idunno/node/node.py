@@ -211,6 +211,8 @@ class Node(AdminParts):
                 await steps.take("kept predictions", self.accuracy.drain())
             await steps.wait("agent", self._end_work(), self._apps.cap(TASKS_GRACE_S), TASKS_GRACE_S + STEP_S)
             await steps.take("report of kills", self._apps.report_kills())
+            if self.user_code.volumes is not None:  # while a copy that is cut short still has a leader
+                await steps.take("volumes", self.user_code.volumes.close())
             spare_s = max(0.0, self._apps.left_s - STOP_S)
             await steps.wait("apps of other nodes", self._apps.keep_quorum(spare_s), spare_s)
             await steps.take("hand-over", self.driver.stop(transfer=True))

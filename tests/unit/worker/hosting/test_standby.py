@@ -131,7 +131,6 @@ async def test_it_ends_at_a_restart_without_free_memory(tmp_path: Path, processe
         w.agent.loader.available = lambda: 0
         await w.agent.host("m", 1).restart()
         assert w.agent.loader.standby.key is None
-        processes.closed -= 1  # such a restart closes the old process twice
 
 
 async def test_it_serves_requests_with_the_current_signature(tmp_path: Path, processes: Processes) -> None:
