@@ -120,7 +120,7 @@ class WebServer:
 
     def close(self) -> bool:
         """End the open requests and WebSockets. Returns whether that has cut off any work."""
-        return self._app.begin(self._close_all()).result()
+        return bool(self._app.begin(self._close_all()).result())
 
     # -- in the app's loop -------------------------------------------------------------------------
 
