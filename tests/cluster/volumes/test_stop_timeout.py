@@ -31,14 +31,14 @@ def test_the_timeout_applies_to_the_running_process_and_a_kill_is_reported_once(
         with pytest.raises(idunno.InvalidArgument, match="1 to 1800"):
             client.set_config("m", stop_timeout=1801)
 
-        process = str(client.predict("m", ["hang"]))
+        process = str(client.predict("m", ["hang"]).outputs)
         client.set_config("m", stop_timeout=1)
-        assert str(client.predict("m", ["read"])) == process
+        assert str(client.predict("m", ["read"]).outputs) == process
         client.deploy("m", tmp_path, told=told.append)
 
         client.predict("m", ["save"])
         client.set_config("m", env={"A": "1"}, unset=["stop-timeout"], told=told.append)
-        assert "True" in str(client.predict("m", ["read"]))
+        assert "True" in str(client.predict("m", ["read"]).outputs)
     (warning,) = [text for text in told if "did not stop cleanly" in text]
     assert "version 1" in warning
     assert "idunno config m --stop-timeout" in warning

@@ -351,8 +351,9 @@ async def scripted(code: str, folder: Path) -> ChildRunner:
     transport, pipes = await loop.subprocess_exec(
         lambda: Pipes(loop), sys.executable, "-c", f"import os, struct, sys, time\n{code}", start_new_session=True
     )
-    (folder / "box" / "own").mkdir(parents=True)
-    return ChildRunner(Sandbox(ProcessFolders(str(folder)).new(), transport, pipes, Limits()))
+    box = ProcessFolders(str(folder)).new()
+    Path(box.own).mkdir(parents=True)
+    return ChildRunner(Sandbox(box, transport, pipes, Limits()))
 
 
 @pytest.mark.slow
