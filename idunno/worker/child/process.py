@@ -491,9 +491,8 @@ class ChildRunner:
             return False
         try:
             self._stdin.write(control.encode(Stop()))
-            async with asyncio.timeout(timeout_s):
-                if isinstance(await self._responses.read(), Paused):  # it has crossed the Stop
-                    await self._responses.read()
+            if isinstance(await self._responses.read_within(timeout_s, lambda: self._holds.total_s), Paused):
+                await self._responses.read_within(timeout_s, lambda: self._holds.total_s)  # the first crossed the Stop
         except (TimeoutError, DecodeError, asyncio.IncompleteReadError, ConnectionError) as error:
             log.info("model not stopped", extra={"model": self._model, "error": str(error)})
             return False
