@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures.thread
+import inspect
 import math
 import queue
 import threading
@@ -35,12 +36,12 @@ class AppThreads:
 
     def are_busy(self, now_s: float) -> bool:
         """False only the second time that none works: a thread may be between two tasks."""
-        were_busy, self._were_busy = self._were_busy, self.count_busy(now_s) > 0
+        were_busy, self._were_busy = self._were_busy, self.has_work(now_s)
         return were_busy or self._were_busy
 
-    def count_busy(self, now_s: float) -> int:
+    def has_work(self, now_s: float) -> bool:
         self._since_s = {one: self._since_s.get(one, now_s) for one in self._working()}
-        return sum(now_s - since_s < PERMANENT_S for since_s in self._since_s.values())
+        return any(now_s - since_s < PERMANENT_S for since_s in self._since_s.values())
 
     def _working(self) -> set[object]:
         frames = thread_frames()
@@ -58,9 +59,13 @@ class AppThreads:
         return bool(codes) and codes[0].co_filename.startswith(self._folder) and _AWAITS_WORK not in codes
 
     def _is_at_work(self, top: FrameType) -> bool:
-        for frame, _ in traceback.walk_stack(top):
-            if frame.f_code is _WAITS_FOR_WORK:
+        codes = [frame.f_code for frame, _ in traceback.walk_stack(top)]
+        own = [code for code in codes if code.co_filename.startswith(self._folder)]
+        if own and own[-1].co_flags & inspect.CO_GENERATOR:  # the body of a response, which counts by itself
+            return False
+        for code in codes:
+            if code is _WAITS_FOR_WORK:
                 return False
-            if frame.f_code is _TASK_OF_A_POOL or frame.f_code.co_filename.startswith(self._folder):
+            if code is _TASK_OF_A_POOL or code in own:
                 return True
         return False

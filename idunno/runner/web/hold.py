@@ -54,6 +54,5 @@ class RequestGate:
         self._hold = None
 
     def _has_work(self) -> bool:
-        """An event stream does not count, nor does the one thread or task that may feed it."""
         streams = sum(is_event_stream(call.headers) and not call.is_complete for call in self._running)
-        return len(self._running) > self._waiting + streams or self._threads.count_busy(time.monotonic()) > streams
+        return len(self._running) > self._waiting + streams or self._threads.has_work(time.monotonic())

@@ -19,6 +19,11 @@ async def save_later():
     notes.append("saved")
 
 
+def events(has_left):
+    has_left.wait()
+    yield
+
+
 async def app(scope, receive, send):
     if scope["type"] == "lifespan":
         while True:
@@ -48,7 +53,11 @@ async def app(scope, receive, send):
             asyncio.create_task(save_later())  # noqa: RUF006
         case "/events":
             await start(headers=[(b"Content-Type", b"text/event-stream")])
+            has_left = threading.Event()
+            if body == b"generator":  # as Starlette runs one
+                asyncio.get_running_loop().run_in_executor(None, next, events(has_left))
             await receive()
+            has_left.set()
             return
         case "/block":
             print("blocked", flush=True)

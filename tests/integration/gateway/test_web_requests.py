@@ -30,7 +30,7 @@ from idunno.models.kinds.launch import Launch
 from idunno.runner.web.server import HUNG_MAX
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
-from idunno.worker.child import hold
+from idunno.worker.child import hold, process
 from idunno.worker.child.factory import ChildFactory
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.channels import ProcessChannels
@@ -318,7 +318,7 @@ def send_row(site, value):
 @every_way
 async def test_requests_and_rows_wait_for_a_hold_which_waits_for_no_event_stream(tmp_path, way):
     async with served(tmp_path, way) as site:
-        events = site.post("/events")
+        events = site.post("/events", b"generator")
         await until(lambda: events.status)
         async with site.runner.between_requests() as is_at_rest:
             assert is_at_rest
@@ -330,13 +330,16 @@ async def test_requests_and_rows_wait_for_a_hold_which_waits_for_no_event_stream
         events.cancel()
 
 
-async def test_a_hold_waits_for_the_work_after_a_response(tmp_path):
+async def test_a_hold_waits_for_the_work_after_a_response_also_beside_an_event_stream(tmp_path):
     async with served(tmp_path) as site:
+        events = site.post("/events")
+        await until(lambda: events.status)
         for path in ("/background", "/thread", "/task"):
             await site.post(path)
             async with site.runner.between_requests() as is_at_rest:
                 assert is_at_rest
             assert (await site.notes())[-2:] == [path, "saved"]
+        events.cancel()
 
 
 @pytest.mark.parametrize("is_row", [False, True])
@@ -353,6 +356,18 @@ async def test_a_hold_gives_up_on_a_long_request_and_ends_when_cancelled(tmp_pat
         assert len(await site.notes()) == before
         await site.post("/open")
         await until(lambda: long.finished)
+
+
+async def test_a_task_that_is_cancelled_during_a_hold_kills_no_process(tmp_path, monkeypatch):
+    monkeypatch.setattr(process, "STOP_S", 0)
+    async with served(tmp_path, toml="timeout = 1") as site:
+        async with site.runner.between_requests():
+            task = asyncio.create_task(site.runner.answer(b"[{}]", "json", timeout_s=30))
+            await until(lambda: site.runner._state == "busy")
+            task.cancel()
+            await asyncio.wait([task], timeout=1.5)
+        await asyncio.wait([task])
+        assert site.runner.alive
 
 
 async def test_held_time_is_no_timeout(tmp_path):
