@@ -189,10 +189,8 @@ def leave(name: str | None, *, yes: bool) -> None:
     async def body(cluster: Cluster) -> GoneNode:
         import asyncio
 
-        from idunno.features.volumes.path_consent import confirm_leave
-
         going = name if name is not None else (await cluster.status()).node
-        await confirm_leave(cluster, going, yes=yes)
+        await _confirm_moves(cluster, going, yes=yes)
         leaving = asyncio.create_task(cluster.leave(going))
         await asyncio.wait([leaving], timeout=REFUSED_S)
         if not leaving.done():
@@ -201,6 +199,16 @@ def leave(name: str | None, *, yes: bool) -> None:
 
     response = work(body)
     result(response, f"{response.name} has left: {response.text}")
+
+
+async def _confirm_moves(cluster: Cluster, name: str, *, yes: bool) -> None:
+    """A script only gets the warnings."""
+    from idunno.features.volumes.client.path_changes import warn_of_paths
+
+    names = {member.name for member in await cluster.members() if name in (member.name, member.id)}
+    warned = [await warn_of_paths(cluster, one.model) for one in await cluster.volumes() if one.node in names]
+    if any(warned) and can_ask() and not yes:
+        agree(f"Let {name} leave?")
 
 
 async def _check_files(cluster: Cluster, name: str) -> None:

@@ -127,3 +127,25 @@ HOLDER_CONFINED: Final = Method("volume.holder-confined", Empty, Empty, Role.NOD
 HOLDER_STARTED: Final = Method("volume.holder-started", ByModel, Empty, Role.NODE, provisional=True)
 """Returns once the serving version has a process. Raises ModelFailed."""
 HOLDER_USAGE: Final = Method("volume.holder-usage", ByModel, Usage, Role.NODE, provisional=True)
+
+# -- the absolute paths of an app in the sandbox ---------------------------------------------------
+
+
+class PlannedMove(msgspec.Struct, frozen=True):
+    model: str
+    node: str = ""  # "": the scheduler chooses
+
+
+class PathChange(msgspec.Struct, frozen=True):
+    warning: str = ""  # "": the paths stay
+
+
+class PathBase(msgspec.Struct, frozen=True):
+    """What an app's paths depend on, on one node."""
+
+    directory: str
+    has_epoch: bool = False  # its resolved paths have, since 0.6.0 made its folder
+
+
+PATH_CHANGE: Final = Method("volume.path-change", PlannedMove, PathChange, Role.USER)
+PATH_BASE: Final = Method("volume.path-base", ByModel, PathBase, Role.NODE, provisional=True)

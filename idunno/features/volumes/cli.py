@@ -74,9 +74,10 @@ def put(name: str, folder: Path, yes: bool) -> None:
 def move(name: str, node: str | None, yes: bool) -> None:
     """Move NAME with its volume to NODE, or to any other worker. No write is lost, and requests
     wait."""
-    from idunno.features.volumes.path_consent import confirm_move
+    from idunno.features.volumes.client.path_changes import warn_of_paths
 
-    work(lambda cluster: confirm_move(cluster, name, node or "", yes=yes))
+    if work(lambda cluster: warn_of_paths(cluster, name, node or "")) and can_ask() and not yes:
+        agree(f"Move {name}?")
     info = work(lambda cluster: cluster.move_volume(name, node))
     result(info, f"the volume of {name} is on {info.node}")
 
@@ -93,7 +94,7 @@ def restore(name: str, copy: int | None, rollback: bool, yes: bool) -> None:
     """
     from idunno.features.volumes.api import HELD_STATES
     from idunno.features.volumes.client.notices import warn_if_marked
-    from idunno.features.volumes.path_consent import warn_of_paths
+    from idunno.features.volumes.client.path_changes import warn_of_paths
 
     is_held = work(lambda cluster: cluster.volume(name)).state in HELD_STATES
     options = {"overwrite": is_held, "rollback": rollback}

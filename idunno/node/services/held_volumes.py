@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Final
 from idunno.base.errors import ModelFailed
 from idunno.base.ids import Index
 from idunno.coordinator.state_machine.schema.effects import Effect, ModelChanged
-from idunno.features.volumes.api import HOLDER_COPY, HOLDER_LAYOUT, HOLDER_USAGE, Layout, Usage
-from idunno.features.volumes.path_changes import PATH_BASE, PathBase
+from idunno.features.volumes.api import HOLDER_COPY, HOLDER_LAYOUT, HOLDER_USAGE, PATH_BASE, Layout, PathBase, Usage
 from idunno.node.system.context import NodeContext
 from idunno.sandbox.volumes.layout import FIXED_PATHS, VOLUMES
 from idunno.scheduler.api.calls import ByModel

@@ -46,7 +46,7 @@ def test_files_last_through_failures_and_the_size_limit(tmp_path):
     with cluster, idunno.connect(str(cluster.directory)) as client:
 
         def call(step):
-            return str(client.predict("m", [step]))
+            return str(client.predict("m", [step]).outputs)
 
         client.deploy("m", project)
         call("lost")

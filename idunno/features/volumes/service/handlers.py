@@ -24,7 +24,6 @@ from idunno.coordinator.state_machine.volume_changes import check_restore, kept_
 from idunno.coordinator.state_machine.volume_replacements import rollback_version
 from idunno.features.volumes import api
 from idunno.features.volumes.core.views import copy_info, state_of, volume_info
-from idunno.features.volumes.path_changes import PATH_CHANGE, PathChange, PlannedMove
 from idunno.features.volumes.service.moves import RESPONSE_S, VolumeMoves, end_of
 from idunno.features.volumes.service.path_changes import path_change
 from idunno.features.volumes.service.replacements import VolumeReplacements
@@ -51,7 +50,7 @@ class VolumeService:
         node.server.register(api.GET_VOLUME, self._get)
         node.server.register(api.GET_COPY, self._copy)
         node.server.register(api.MOVE_VOLUME, self._move)
-        node.server.register(PATH_CHANGE, self._path_change)
+        node.server.register(api.PATH_CHANGE, self._path_change)
         node.server.register(api.RESTORE_VOLUME, self._restore)
         node.server.register(api.PLAN_PUT, self._plan_put)
         node.server.register(api.PUT_VOLUME, self._put)
@@ -92,7 +91,7 @@ class VolumeService:
         except IdunnoError as error:
             raise Conflict(f"{refusal} ({error}): {instead}") from None
 
-    async def _path_change(self, call: Call[PlannedMove]) -> PathChange:
+    async def _path_change(self, call: Call[api.PlannedMove]) -> api.PathChange:
         await self._owned(call)
         return await path_change(self._node, call.request)
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from idunno.features.volumes.api import PATH_BASE, PathChange, PlannedMove
 from idunno.features.volumes.core.moves import versions_using
-from idunno.features.volumes.path_changes import PATH_BASE, PathChange, PlannedMove, path_warning
+from idunno.features.volumes.core.path_changes import path_warning
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from idunno.features.volumes.path_changes import PathBase, path_warning
+from idunno.features.volumes.api import PathBase
+from idunno.features.volumes.core.path_changes import path_warning
 from idunno.sandbox.host.process_folders import ProcessFolders
 from idunno.sandbox.volumes.links import link_paths
 from idunno.sandbox.volumes.real_paths import resolve_to_links

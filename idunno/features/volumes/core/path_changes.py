@@ -1,33 +1,8 @@
-"""The RPCs that tell whether a move changes the absolute paths of an app in the sandbox."""
+"""Whether a move changes the absolute paths of an app in the sandbox."""
 
 from __future__ import annotations
 
-from typing import Final
-
-import msgspec
-
-from idunno.scheduler.api.calls import ByModel
-from idunno.wire.calls import Method, Role
-
-
-class PlannedMove(msgspec.Struct, frozen=True):
-    model: str
-    node: str = ""  # "": the scheduler chooses
-
-
-class PathChange(msgspec.Struct, frozen=True):
-    warning: str = ""  # "": the paths stay
-
-
-class PathBase(msgspec.Struct, frozen=True):
-    """What an app's paths depend on, on one node."""
-
-    directory: str
-    has_epoch: bool = False  # its resolved paths have, since 0.6.0 made its folder
-
-
-PATH_CHANGE: Final = Method("volume.path-change", PlannedMove, PathChange, Role.USER, provisional=True)
-PATH_BASE: Final = Method("volume.path-base", ByModel, PathBase, Role.NODE, provisional=True)
+from idunno.features.volumes.api import PathBase
 
 
 def path_warning(model: str, old: PathBase | None, targets: dict[str, PathBase | None]) -> str:
