@@ -44,6 +44,7 @@ from idunno.gateway.control.messages import (
 )
 from idunno.gateway.http.tls import following_context
 from idunno.gateway.inference.core.request import InferenceRequest, Stopping
+from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.inference.spinning import LoopSpinner
@@ -206,7 +207,7 @@ class Process:
         end_s = clock() + drain.app_grace_s - LAST_WORDS_S
         work = self._tasks.begin(self._finish_work(drain.app_grace_s), "drain")
         await asyncio.wait([work], timeout=drain.grace_s - LAST_WORDS_S)
-        while not work.done() and self.dispatcher.is_app_busy and clock() < end_s:
+        while not work.done() and self._is_app_busy and clock() < end_s:
             await asyncio.wait([work], timeout=IDLE_CHECK_S)
         fail_all()
         await asyncio.wait([work], timeout=LAST_WORDS_S)
@@ -214,6 +215,12 @@ class Process:
         self.service.kept.flush()
         self.service.failures.flush()
         self.ended.set()
+
+    @property
+    def _is_app_busy(self) -> bool:
+        """A response that waits for a slow client has no step in the dispatcher."""
+        calls = self.service.calls.open
+        return self.dispatcher.is_app_busy or any(isinstance(one, WebCall) and one.pin is not None for one in calls)
 
     async def _finish_work(self, within_s: float) -> None:
         """Wait for the requests of clients, then for those of the node and of other gateways."""
