@@ -10,8 +10,8 @@ def path_warning(model: str, old: PathBase | None, targets: dict[str, PathBase |
     alike = sorted(name for name, new in targets.items() if old and new and new.directory == old.directory)
     if not targets:
         return ""
-    if old is not None and old.has_epoch:
-        when = "may break once, since its volume is of release 0.6.0"
+    if alike and old is not None and old.has_epoch:
+        when = "may break once even on a node with the same directory, since release 0.6.0 made its volume"
     elif len(alike) == len(targets):
         return ""
     elif alike:
