@@ -289,20 +289,27 @@ async def test_a_stop_reaches_the_server(node, script, status):
 SAVES = """import os, signal, time
 def save(number, _): print('got', number); time.sleep(0.3); print('saved'); os._exit(0)
 signal.signal(15, save); signal.signal(2, save); time.sleep(0.1); print('ready'); time.sleep(1000)"""
+SAVED = "got 15\nsaved\n"
+START_SCRIPTS = {
+    "nested": ("bash -c 'SERVER | cat; true'; sleep 0.2; echo last step", {}, SAVED + ".*last step\n"),
+    "in the background": ("SERVER & sleep 1000", {}, SAVED),
+    "a loop": ("while true; do SERVER; done", {}, SAVED),
+    "a loop beside it": ("while true; do sleep 1000; done & SERVER & wait", {}, SAVED),
+    "a filter that runs again": ("SERVER | cat; (sleep 0.5; echo last step) | cat", {}, SAVED + ".*last step\n"),
+    "a trap that is deferred": ("trap 'echo trap' TERM; SERVER; true", {}, SAVED + "trap\n"),
+    "a trap that does not wait": ("trap 'kill -INT $!' TERM; SERVER & wait", {}, "got 2\nsaved\n"),
+    "job control": ("""exec bash -c 'set -m; trap "kill -INT %1; wait" TERM; SERVER & wait'""", {}, "got 2\nsaved\n"),
+    "a pipeline": ("exec bash -c 'trap : TERM; SERVER | cat'", {}, SAVED),
+    "a background pipeline": (
+        """exec bash -c 'trap "sleep 0.2; kill -INT %1; wait" TERM; SERVER | cat & wait'""",
+        {},
+        "got 2\nsaved\n",
+    ),
+    "an init": ("SERVER; true", {"has_init": True, "stop_signal": "INT"}, "got 2\nsaved\n"),
+}
 
 
-@pytest.mark.parametrize(
-    ("script", "compose", "expected"),
-    [
-        ("bash -c 'SERVER | cat; true'; sleep 0.2; echo last step", {}, "got 15\nsaved\n.*last step\n"),
-        ("SERVER & sleep 1000", {}, "got 15\nsaved\n"),
-        ("while true; do SERVER; done", {}, "got 15\nsaved\n"),
-        ("trap 'echo trap' TERM; SERVER; true", {}, "got 15\nsaved\ntrap\n"),
-        ("trap 'kill -INT $!' TERM; SERVER & wait", {}, "got 2\nsaved\n"),
-        ("SERVER; true", {"has_init": True, "stop_signal": "INT"}, "got 2\nsaved\n"),
-    ],
-    ids=["nested", "in the background", "a loop", "a trap that is deferred", "a trap that does not wait", "an init"],
-)
+@pytest.mark.parametrize(("script", "compose", "expected"), START_SCRIPTS.values(), ids=START_SCRIPTS)
 async def test_a_server_behind_shells_gets_one_signal_and_finishes(node, script, compose, expected):
     async with node.running(script.replace("SERVER", 'python -uc "$CODE"'), {"CODE": SAVES}, compose=compose) as box:
         await box.pipes.stderr.readuntil(b"ready\n")

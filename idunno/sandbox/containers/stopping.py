@@ -38,7 +38,7 @@ class Process(NamedTuple):
     children: Sequence[Process]
     is_wrapper: bool  # a shell, or the launcher of one
     handled: int  # the stop signal, or else SIGTERM, if it has a handler for that; 0: for neither
-    stdin: bytes  # a shell gives another one to what it starts in the background
+    foreground: Sequence[Process]  # the children for which a shell defers its trap
 
     def tree(self) -> Iterator[Process]:
         yield self
@@ -58,7 +58,7 @@ def terminate(folder: Path, number: int = signal.SIGTERM) -> None:
     last as long as the container, which ends with the runner at the stop timeout."""
     with suppress(*ENDED):
         parents = _parents(folder.parent)
-        first = _read_tree(folder, parents, number)
+        first = _read_tree(folder, parents, number, _read(folder / "fdinfo/0"))
         if first.children and (first.is_wrapper or not first.handled):
             _stop_in_order(first, set(parents), _hold_at_exit(folder))
         else:
@@ -70,7 +70,7 @@ def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], b
     passed_on_s, signaled = time.monotonic() + PASSED_ON_S, set[Path]()
     while True:
         living = _parents(first.folder.parent).keys() - ({first.folder} if is_at_exit() else set())
-        due = _receivers([first], living, first.stdin)
+        due = _receivers([first], living)
         if not any(one.handled for one in due):
             if first.folder not in living:
                 return
@@ -85,14 +85,13 @@ def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], b
         time.sleep(POLL_S)
 
 
-def _receivers(tops: Sequence[Process], living: Collection[Path], stdin: bytes) -> list[Process]:
-    """Those in these trees whose turn it is. `stdin`: the container's."""
+def _receivers(tops: Sequence[Process], living: Collection[Path]) -> list[Process]:
+    """Those in these trees whose turn it is."""
 
     def with_handler(one: Process) -> Iterator[Process]:
         if one.handled and one.folder in living:
             yield one
-            if one.is_wrapper:  # its trap runs only after the command in its foreground
-                yield from _receivers([child for child in one.children if child.stdin == stdin], living, stdin)
+            yield from _receivers(one.foreground, living)
         elif one.is_wrapper or not one.handled:  # a server stops its own workers
             for child in one.children:
                 yield from with_handler(child)
@@ -102,15 +101,18 @@ def _receivers(tops: Sequence[Process], living: Collection[Path], stdin: bytes) 
 
 
 def _has_restarted(first: Process, new: set[Path]) -> bool:
-    """Whether a shell's loop runs a program again. Other last steps may take their time."""
-    programs = {one.command for one in first.tree() if one.command and not one.is_wrapper}
-    return any(_read(folder / "cmdline") in programs for folder in new)
+    """Whether a shell's loop runs a server again, or only programs that ran before. A last step
+    may take its time, also beside another `tee`."""
+    handled = {one.command: one.handled for one in first.tree()}
+    commands = (_read(folder / "cmdline") for folder in new)
+    programs = {command for command in commands if command and not _is_shell(command)}
+    return any(map(handled.get, programs)) or (bool(programs) and programs <= handled.keys())
 
 
 def _hold_at_exit(first: Path) -> Callable[[], bool]:
     try:
         return ExitHold(first).poll
-    except PermissionError as error:
+    except OSError as error:  # the signal matters more
         os.write(2, f"idunno: the container ends with its first process, even if others still run: {error}\n".encode())
         return lambda: False
 
@@ -119,27 +121,58 @@ def _parents(processes: Path) -> dict[Path, Path]:
     """The parent of each living process."""
     parents = {}
     for name in filter(str.isdigit, os.listdir(processes)):
-        fields = _read(processes / name / "stat").rpartition(b")")[2].decode().split()
-        if fields and fields[0] not in "ZX":
-            parents[processes / name] = processes / fields[1]
+        state, parent, _ = _stat(processes / name)
+        if state not in "ZX":
+            parents[processes / name] = processes / parent
     return parents
 
 
-def _read_tree(folder: Path, parents: Mapping[Path, Path], number: int) -> Process:
-    children = [_read_tree(child, parents, number) for child, parent in parents.items() if parent == folder]
+def _stat(process: Path) -> list[str]:
+    """Its state, parent and process group."""
+    return _read(process / "stat").rpartition(b")")[2].decode().split()[:3] or ["X", "", ""]
+
+
+def _read_tree(folder: Path, parents: Mapping[Path, Path], number: int, stdin: bytes) -> Process:
+    """`stdin`: the container's."""
+    children = [_read_tree(child, parents, number, stdin) for child, parent in parents.items() if parent == folder]
     command = _read(folder / "cmdline")
     is_shell = bool(_is_shell(command))
     starts_shell = bool(_is_launcher(command)) and any(child.is_wrapper for child in children)
     handled = 0 if starts_shell else _handled(folder, number, is_shell=is_shell)
-    return Process(folder, command, children, is_shell or starts_shell, handled, _read(folder / "fdinfo/0"))
+    foreground = _foreground(folder, children, stdin) if is_shell else []
+    return Process(folder, command, children, is_shell or starts_shell, handled, foreground)
+
+
+def _foreground(shell: Path, children: Sequence[Process], stdin: bytes) -> list[Process]:
+    """A background command has another stdin, or after `set -m` another process group. The head of
+    a pipeline in bash has neither, but its filter ignores SIGQUIT."""
+    background_inputs = {_opened(one.folder, 0) for one in children if _masks(one.folder, b"SigIgn", signal.SIGQUIT)}
+    return [
+        one
+        for one in children
+        if _read(one.folder / "fdinfo/0") == stdin
+        and _stat(one.folder)[2] == _stat(shell)[2]
+        and _opened(one.folder, 1) not in background_inputs - {os.devnull}
+    ]
 
 
 def _handled(process: Path, number: int, *, is_shell: bool) -> int:
     if number == signal.SIGKILL or b"sigtimedwait" in _read(process / "wchan"):  # no mask has what tini waits for
         return number
     names = b"SigCgt" if is_shell else b"SigCgt|SigBlk"  # a shell blocks signals while it forks
-    masks = [int(mask, 16) for mask in re.findall(rb"\n(?:%b):\s(\w+)" % names, _read(process / "status"))]
-    return next((one for one in (number, signal.SIGTERM) if any(mask >> (one - 1) & 1 for mask in masks)), 0)
+    return next((one for one in (number, signal.SIGTERM) if _masks(process, names, one)), 0)
+
+
+def _masks(process: Path, names: bytes, number: int) -> bool:
+    """Whether one of these masks has the signal."""
+    masks = re.findall(rb"\n(?:%b):\s(\w+)" % names, _read(process / "status"))
+    return any(int(mask, 16) >> (number - 1) & 1 for mask in masks)
+
+
+def _opened(process: Path, descriptor: int) -> str:
+    with suppress(*ENDED, PermissionError):
+        return os.readlink(process / f"fd/{descriptor}")
+    return os.devnull
 
 
 def _read(file: Path) -> bytes:
