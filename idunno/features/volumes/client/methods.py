@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 from idunno.base.errors import Conflict
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, log, new_request
 from idunno.coordinator.state_machine.schema.names import upload_name
+from idunno.features.stops.client import reporting_kills
 from idunno.features.volumes import api
 from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
 from idunno.features.volumes.client import upload, volumes_of
@@ -72,7 +74,8 @@ class Volumes(Base):
         deadline = self._deadline(TRANSFER_S)
         source, name = upload.source_of(top, entries), upload_name(model, request)
         await self.file_client.put(source, name, system=True, timeout_s=deadline.left_s("the upload"))
-        await self._call(api.PUT_VOLUME, api.Put(model, request), deadline)
+        async with reporting_kills(self, model, log.warning):
+            await self._call(api.PUT_VOLUME, api.Put(model, request), deadline)
         await self._spread_news()
         try:
             await self._call(api.GET_COPY, api.ByCopy(model), deadline)
@@ -88,7 +91,8 @@ class Volumes(Base):
         >>> (await cluster.move_volume("notes")).node
         """
         request = api.Move(model, (await self.volume(model)).epoch, new_request(), to or "")
-        return await self._call(api.MOVE_VOLUME, request, self._deadline(TRANSFER_S))
+        async with reporting_kills(self, model, log.warning):
+            return await self._call(api.MOVE_VOLUME, request, self._deadline(TRANSFER_S))
 
     async def restore_volume(
         self, model: str, *, copy: int = 0, dry_run: bool = False, overwrite: bool = False, rollback: bool = False
@@ -107,7 +111,8 @@ class Volumes(Base):
         >>> await cluster.restore_volume("notes", copy=4, overwrite=True)
         """
         request = api.Restore(model, new_request(), copy, dry_run, overwrite=overwrite, rollback=rollback)
-        restored = await self._call(api.RESTORE_VOLUME, request, self._deadline(TRANSFER_S))
+        async with nullcontext() if dry_run else reporting_kills(self, model, log.warning):
+            restored = await self._call(api.RESTORE_VOLUME, request, self._deadline(TRANSFER_S))
         await self._spread_news()
         return restored
 

@@ -46,9 +46,9 @@ def test_a_release_that_does_not_know_a_command_applies_nothing_of_it(command: c
 
 def test_a_newer_cluster_is_refused_from_its_first_entry_and_from_its_snapshot() -> None:
     world = World.newest()
-    with pytest.raises(Incompatible, match="machine version 9"):
-        ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=8)
-    assert ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=9).roster.machine_version == 9
+    with pytest.raises(Incompatible, match="machine version 10"):
+        ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=9)
+    assert ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=10).roster.machine_version == 10
     first = c.Entry(c.FORMAT, 0, "init", "node", "", msgspec.structs.replace(genesis(), machine_version=5))
     with pytest.raises(Incompatible):
         ClusterStateMachine(supports=4).apply(Index(1), c.encode_entry(first))
