@@ -274,12 +274,13 @@ async def test_a_mapped_memory_file_counts_once(node):
 @pytest.mark.parametrize(
     ("script", "status"),
     [
-        ("exec " + python("print('ready'); time.sleep(1000)"), 137),
+        ("exec " + python("print('ready'); time.sleep(1000)"), 143),
+        ("while :; do sh -c 'trap exit TERM; mkdir /tmp/once 2>&- && echo ready; sleep 1000 & wait'; done", 143),
         ("sh -c 'trap \"exit 5\" TERM; echo ready; sleep 1000 & wait'; exit $?", 5),
         ("trap 'exit 6' TERM; echo ready; sleep 1000 & wait", 6),
         ("exec " + python("from signal import *; pthread_sigmask(SIG_BLOCK, [15]); print('ready'); sigwait([15])"), 0),
     ],
-    ids=["no handler", "behind a shell", "a handler", "as tini"],
+    ids=["no handler", "in a loop", "behind a shell", "a handler", "as tini"],
 )
 async def test_a_stop_reaches_the_server(node, script, status):
     async with node.running(script) as box:

@@ -11,7 +11,7 @@ from types import FrameType
 from typing import Final, Literal
 
 _WAITING_MODULES: Final = ("threading", "queue")
-_PAUSES: Final = ("sleep", "wait", "get", "join")
+_WAITS: Final = ("wait", "get", "join")
 
 
 def state_of(top: FrameType, before: Collection[tuple[str, int]]) -> Literal["blocked", "sleeping", "working"]:
@@ -39,15 +39,24 @@ def _loops_by_pause(path: str) -> dict[int, range]:
     loops = {}
     for loop in ast.walk(ast.parse("".join(linecache.getlines(path)))):
         if isinstance(loop, ast.While) and not isinstance(loop.test, ast.Compare | ast.BoolOp):
-            for pause in filter(_is_pause, (loop.test, *_edges(loop.body))):
-                loops[pause.lineno] = range(loop.lineno, (loop.end_lineno or loop.lineno) + 1)
+            pauses = _WAITS if _can_end(loop) else (*_WAITS, "sleep")
+            for edge in (loop.test, *_edges(loop.body)):
+                if _called(edge) in pauses:
+                    loops[edge.lineno] = range(loop.lineno, (loop.end_lineno or loop.lineno) + 1)
     return loops
 
 
-def _is_pause(expression: ast.expr) -> bool:
+def _can_end(loop: ast.While) -> bool:
+    """Such a loop notices the stop only after its sleep, and may save then."""
+    branches = (one.body + one.orelse for one in ast.walk(loop) if isinstance(one, ast.If))
+    has_exit = any(isinstance(one, ast.Break | ast.Return) for branch in branches for one in branch)
+    return has_exit or not isinstance(loop.test, ast.Constant)
+
+
+def _called(expression: ast.expr) -> str:
     """Only the outermost call counts: in `save(paths.get(name))`, the thread works."""
     call = next((one for one in ast.walk(expression) if isinstance(one, ast.Call)), None)
-    return call is not None and ast.unparse(call.func).rpartition(".")[2] in _PAUSES
+    return ast.unparse(call.func).rpartition(".")[2] if call else ""
 
 
 def _edges(body: list[ast.stmt]) -> Iterator[ast.expr]:

@@ -53,19 +53,29 @@ def signal_number(text: str) -> int:
     return number if number in signal.valid_signals() else signal.SIGTERM
 
 
-def terminate(folder: Path, number: int = signal.SIGTERM) -> None:
+def terminate(folder: Path, number: int, on_kill: Callable[[], None]) -> None:
     """Stop the container whose process 1 has this folder. Call it in a thread of its own. It may
-    last as long as the container, which ends with the runner at the stop timeout."""
+    last as long as the container, which ends with the runner at the stop timeout.
+
+    `on_kill` is called before process 1 is killed because no handler is left to wait for.
+    """
+
+    def kill() -> None:
+        on_kill()
+        _send(folder, signal.SIGKILL)
+
     with suppress(*ENDED):
         parents = _parents(folder.parent)
         first = _read_tree(folder, parents, number, _read(folder / "fdinfo/0"))
         if first.children and (first.is_wrapper or not first.handled):
-            _stop_in_order(first, set(parents), _hold_at_exit(folder))
+            _stop_in_order(first, set(parents), _hold_at_exit(folder), kill)
+        elif first.handled:
+            _send(folder, first.handled)
         else:
-            _send(folder, first.handled or signal.SIGKILL)
+            kill()
 
 
-def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], bool]) -> None:
+def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], bool], kill: Callable[[], None]) -> None:
     """`before`: all processes of the enclosure, when the stop began."""
     passed_on_s, signaled = time.monotonic() + PASSED_ON_S, set[Path]()
     while True:
@@ -75,7 +85,7 @@ def _stop_in_order(first: Process, before: set[Path], is_at_exit: Callable[[], b
             if first.folder not in living:
                 return
             if not first.is_wrapper or _has_restarted(first, living - before):
-                _send(first.folder, signal.SIGKILL)
+                kill()
                 return
         may_have_it = bool(signaled) and time.monotonic() < passed_on_s
         for one in due:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -46,6 +47,7 @@ class Supervisor:
         self._last_output = b""
         self._image = creation.ImageSettings()
         self._links: dict[str, replaced_links.WatchedLink] = {}
+        self._killed_in_order = threading.Event()
 
     def serve(self) -> None:
         """Returns when the runner has ended."""
@@ -58,7 +60,7 @@ class Supervisor:
         _begin(self._run, start)
         if lines.readline():
             number = stopping.signal_number(start.stop_signal or self._image.stop_signal)
-            _begin(stopping.terminate, creation.first_process(self._enclosure), number)
+            _begin(stopping.terminate, creation.first_process(self._enclosure), number, self._killed_in_order.set)
         while lines.read1():
             pass
 
@@ -78,6 +80,8 @@ class Supervisor:
         send(self._link, Started(relayed=relayed))
         output.join()
         status = creation.exit_status(self._enclosure)
+        if self._killed_in_order.is_set():  # the kill stands for the signal that process 1 ignores
+            status = 128 + signal.SIGTERM
         for link in self._links.values():
             link.save_replacement()
         send(self._link, status)

@@ -82,7 +82,8 @@ class ProcessStop:
     def timeout_s(self) -> float:
         if not self.model:
             return EXIT_S
-        return stop_timeout_s(self.setting_s, has_volume=self._sandbox.volume is not None, grace_s=self._grace_s)
+        has_volume, is_container = self._sandbox.volume is not None, self._sandbox.container is not None
+        return stop_timeout_s(self.setting_s, has_volume=has_volume, is_container=is_container, grace_s=self._grace_s)
 
     @property
     def is_clean(self) -> bool:
@@ -122,9 +123,10 @@ class ProcessStop:
                 "its requests or background tasks did not finish in time, and were cancelled before its shutdown; "
                 "stop it when they are done"
             )
-        if reason := self._sandbox.kill_reason or (ending(status) if status == -signal.SIGKILL else ""):
-            pid, has_volume = self._sandbox.transport.get_pid(), self._sandbox.volume is not None
-            now_s = asyncio.get_running_loop().time()
+        has_volume = self._sandbox.volume is not None
+        if self._sandbox.kill_reason or status == -signal.SIGKILL or (has_volume and not self.is_clean):
+            reason = self._sandbox.kill_reason or f"{ending(status)}; see `idunno logs --model {self.model}`"
+            pid, now_s = self._sandbox.transport.get_pid(), asyncio.get_running_loop().time()
             self._stops.kills.append(Kill(self.model, self.version, pid, reason, has_volume, now_s))
 
     def _remedy(self) -> str:

@@ -13,6 +13,8 @@ saved = pathlib.Path("data/saved")
 def predict(steps: list[str]) -> list[str]:
     if steps == ["hang"]:
         atexit.register(time.sleep, 99)
+    if steps == ["fail"]:
+        atexit.register(os._exit, 3)
     if steps == ["save"]:
         atexit.register(lambda: (time.sleep(2.5), saved.touch()))
     return [f"{os.getpid()} {saved.exists()}" for _ in steps]
@@ -39,6 +41,10 @@ def test_the_timeout_applies_to_the_running_process_and_a_kill_is_reported_once(
         client.predict("m", ["save"])
         client.set_config("m", env={"A": "1"}, unset=["stop-timeout"], told=told.append)
         assert "True" in str(client.predict("m", ["read"]).outputs)
-    (warning,) = [text for text in told if "did not stop cleanly" in text]
+
+        client.predict("m", ["fail"])
+        client.set_config("m", env={"A": "2"}, told=told.append)
+    warning, failure = [text for text in told if "did not stop cleanly" in text]
     assert "version 1" in warning
     assert "idunno config m --stop-timeout" in warning
+    assert "idunno logs --model m" in failure

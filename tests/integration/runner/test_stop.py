@@ -65,6 +65,10 @@ SAVES = {
     "end of a script": ("script", SERVER + "serve(); save()"),
     "script that sleeps": ("script", SERVER + "atexit.register(save); begin(serve); tick()"),
     "woken thread": ("model", "stop = threading.Event(); on_term(stop.set); begin(lambda: (stop.wait(), save()))"),
+    "loop that sleeps through the signal": (
+        "model",
+        "on = [1]\ndef flush():\n while on:\n  time.sleep(1.5)\n print('saved')\nbegin(flush); on_term(on.clear)",
+    ),
     "atexit beside a timer": ("model", "atexit.register(save); threading.Timer(99, print).start()"),
 }
 HANGS = "atexit.register(lambda: (print('saving'), time.sleep(99)))"
@@ -135,6 +139,11 @@ async def test_work_of_the_agent_is_given_back_without_a_kill(tmp_path):
         await work
     assert "saved" in process.log
     assert process.runner.has_ended_cleanly
+
+
+def test_a_container_has_the_time_for_background_work_after_the_signal():
+    assert stop_timeout_s(0, has_volume=False, is_container=True) == 60 + 30
+    assert stop_timeout_s(5, has_volume=False, is_container=True) == 5
 
 
 def test_compose_only_raises_the_timeout():

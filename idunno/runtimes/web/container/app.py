@@ -33,8 +33,6 @@ OVERDUE_SHARE: Final = 0.9
 CPU_LAG_S: Final = 0.4
 """Twice the interval at which a container's CPU time is measured."""
 SIGNALED: Final = 128
-UNHANDLED_S: Final = 5.0
-"""A first process without a handler is killed at once (sandbox/containers/stopping.py)."""
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP)
 _NO_DEBUGGER: Final = b"idunno does not serve the console of a debugger"
 
@@ -74,11 +72,10 @@ class ContainerApp(RunningApp):
     def close(self) -> None:
         if self.is_closed:
             return
-        self.is_closed, began_s = True, time.monotonic()
+        self.is_closed = True
         self._container.stop(STOP_TIMEOUT_MAX_S)  # the agent keeps the deadline
         status = self._container.wait() or 0
-        has_no_handler = status == SIGNALED + signal.SIGKILL and time.monotonic() - began_s < UNHANDLED_S
-        if status and status - SIGNALED not in _STOP_SIGNALS and not has_no_handler:
+        if status and status - SIGNALED not in _STOP_SIGNALS:
             sys.stderr.write(f"idunno: the container has stopped with {exit_text(status)}\n")
             ENDING.status = 1
 
