@@ -26,6 +26,8 @@ RECORD_BYTES_MAX: Final = 1024 * 1024
 SQLITE_JOURNALS: Final = ("-wal", "-journal")
 UNFINISHED: Final = ".idunno-unfinished"
 SAMPLE_BYTES: Final = 64 * 1024
+OFFERED_MAX: Final = 2_000
+"""The downloads that are remembered for a place, so that 20 places fit into the record."""
 Warn = Callable[[str], None]
 SetOwner = Callable[[Path, os.stat_result | None], None]
 """Gets a new entry of the volume, and the status of its original if it has one."""
@@ -65,23 +67,28 @@ class Places:
         name = known or _default_place(spellings[0] if spellings else own)
         place = self._with_parents(name)
         is_file = _is_file(path, place, original)
-        fingerprint = self._fingerprint(original)
+        fingerprint, previous = self._fingerprint(original), self._originals.get(name)
         # A start that failed for lack of its downloads has not used up the first fill.
-        is_unused = bool(fingerprint) and self._originals.get(name) == "" and not _has_files(place)
-        if is_unused or (not known and not place.is_file()):
+        if fingerprint and previous == "" and not _has_files(place):
+            previous = UNFINISHED  # so that an interrupted fill goes on
+            self._record(self._known, self._originals | {name: previous})
+        if previous == UNFINISHED or (not known and not place.is_file()):
             for ending in (*SQLITE_JOURNALS, "") if is_file else ("",):
                 self._fill(Path(f"{original}{ending}"), Path(f"{place}{ending}"))
         if not is_file:
             self._make_folder(place)
         elif has_companions(own) or is_duckdb_file(str(place)):
             self._warn(folder_advice(own))
-        if fingerprint and self._originals.get(name, fingerprint) != fingerprint and not is_unused:
-            added = ", with the downloads that it lacked" if self._add_downloads(original, place) else ""
+        offered = set(str(self._originals.get(f"{name}/", "")).split())
+        if fingerprint and previous not in (None, UNFINISHED, fingerprint):
+            added = ", with its new downloads" if self._add_downloads(original, place, offered) else ""
             self._warn(
                 f"this version brings a changed {own}, but the app sees that of its volume{added}: "
                 "keep the files that a deploy should change outside the volume's paths"
             )
-        self._record(dict.fromkeys([*spellings, own], name) | self._known, self._originals | {name: fingerprint})
+        offered |= self._downloads(original, place)
+        brought = {name: fingerprint or previous or "", f"{name}/": " ".join(sorted(offered)[:OFFERED_MAX])}
+        self._record(dict.fromkeys([*spellings, own], name) | self._known, self._originals | brought)
         return Place(place, is_file)
 
     def find(self, spelling: str) -> str:
@@ -124,21 +131,25 @@ class Places:
                 unfinished.rename(place)
                 trees.sync(place.parent)
 
-    def _add_downloads(self, original: Path, place: Path) -> bool:
-        """Add the weights and caches that it lacks, since the app cannot download them. Returns
-        whether there were any."""
-        if _is_real_folder(place) and self._is_folder(original):
-            added = [self._add_downloads(original / name, place / name) for name in os.listdir(original)]
-            return any(added)
-        if os.path.lexists(place) or not self._has_download(original, str(place.relative_to(self._top))):
+    def _add_downloads(self, original: Path, place: Path, offered: set[str]) -> bool:
+        """Add new weights and caches, since the app cannot download them. Returns whether there
+        were any. `offered`: those of earlier versions, which stay deleted."""
+        if self._downloads(original, place) <= offered:
             return False
-        self._fill(original, place)
-        return True
+        if not _has_files(place):
+            self._fill(original, place)  # with the settings beside the weights
+            return True
+        names = os.listdir(original) if _is_real_folder(place) and self._is_folder(original) else []
+        added = [self._add_downloads(original / name, place / name, offered) for name in names]
+        return any(added)
 
-    def _has_download(self, original: Path, name: str) -> bool:
+    def _downloads(self, original: Path, place: Path) -> set[str]:
+        """Short digests of their paths in the volume."""
         if self._is_folder(original):
-            return any(self._has_download(one, f"{name}/{one.name}") for one in original.iterdir())
-        return is_download(name)
+            return {one for name in os.listdir(original) for one in self._downloads(original / name, place / name)}
+        path = str(place).removeprefix(f"{self._top}/")
+        is_brought = is_download(path) and os.path.lexists(original)
+        return {hashlib.sha256(os.fsencode(path)).hexdigest()[:12]} if is_brought else set()
 
     def _copy(self, original: Path, target: Path) -> bool:
         """Returns False for a pipe, socket or device, which is left out."""
@@ -208,7 +219,7 @@ def remove(path: Path) -> None:
 
 
 def _has_files(place: Path) -> bool:
-    return place.is_file() or any(files for _, _, files in os.walk(place))
+    return place.is_symlink() or place.is_file() or any(files for _, _, files in os.walk(place))
 
 
 def _is_real_folder(path: Path) -> bool:
@@ -229,8 +240,9 @@ def _is_file(path: str, place: Path, original: Path) -> bool:
 
 
 def _read(record: Path) -> tuple[dict[str, str], dict[str, str]]:
-    """The place of each spelling, and the fingerprint of each place's last original. Without a
-    valid record, each path has its default place, and keeps the files there."""
+    """The place of each spelling, and the fingerprint of each place's last original, with its
+    offered downloads under `PLACE/`. Without a valid record, each path has its default place, and
+    keeps the files there."""
     if record.is_symlink() or not record.is_file() or record.stat().st_size > RECORD_BYTES_MAX:
         return {}, {}
     try:

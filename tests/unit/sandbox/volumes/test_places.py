@@ -108,3 +108,36 @@ def test_a_duckdb_file_as_a_path_gets_a_warning(top, data):
     (data / "a.db").write_bytes(b"12345678DUCK")
     Places(top, warnings.append).prepare("a.db", data / "a.db")
     assert "db/a.db" in warnings[0]
+
+
+def test_deleted_weights_stay_deleted_and_new_ones_arrive_with_their_settings(top, data):
+    (data / "old.pt").write_text("weights")
+    place = Places(top, print).prepare("data", data).path
+    (place / "old.pt").unlink()
+    for folder in (place, data):  # the app makes it before its download fails
+        (folder / "bert").mkdir()
+    for name in ("config.json", "w.pt"):
+        (data / "bert" / name).write_text("fetched")
+    Places(top, print).prepare("data", data)
+    assert not (place / "old.pt").exists()
+    assert sorted(os.listdir(place / "bert")) == ["config.json", "w.pt"]
+
+
+def test_a_rollback_from_a_version_without_files_does_not_fill_an_emptied_path(top, data):
+    shutil.rmtree(Places(top, print).prepare("data", data).path)
+    Places(top, print).prepare("data", data / "none")
+    assert not os.listdir(Places(top, print).prepare("data", data).path)
+
+
+def test_a_late_fill_goes_on_after_an_interruption(top, data):
+    place = Places(top, print).prepare("data", data / "none").path
+    copy = shutil.copyfile
+
+    def copy_one(source, target):
+        if os.listdir(place):
+            raise OSError("full")
+        copy(source, target)
+
+    with patch.object(shutil, "copyfile", copy_one), pytest.raises(OSError, match="full"):
+        Places(top, print).prepare("data", data)
+    assert sorted(os.listdir(Places(top, print).prepare("data", data).path)) == ["a.db", "b.txt"]
