@@ -16,9 +16,8 @@ from idunno.models.fetched.archives import Archive, FetchedFiles
 from idunno.models.fetched.fitting import Misfit, check_places, check_way
 from idunno.models.fetched.layers import digests_of, with_fetched_layers
 from idunno.models.fetched.record import FETCHED_SINCE, INDEX_PATH, PROJECT, Index, index_in
-from idunno.models.fetched.selection import folders_above, is_within
+from idunno.models.fetched.selection import folders_above
 from idunno.models.fetched.staleness import app_files
-from idunno.models.hosted.downloads import is_download
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
@@ -68,9 +67,8 @@ def new_downloads(project: Project, index: Index) -> list[str]:
 
 def _why_outdated(project: Project, index: Index) -> str:
     """Names the files that the app may have made from inputs that have changed; "" if none."""
-    own, volumes = _own_files(project), project.rules().volumes
-    files = [path for path in app_files(index.files) if is_download(path) or not is_within(path, volumes)]
-    made = [listing.shown(path, index) for path in files if path not in own]
+    own = _own_files(project)
+    made = [listing.shown(path, index) for path in app_files(index.files) if path not in own]
     if not made:
         return ""
     changed = sorted({one_line(name) for name, _ in index.inputs.items() ^ project.inputs.items()})
