@@ -70,7 +70,7 @@ class _Changes(TypedDict, total=False):
     "--stop-timeout",
     type=Count(min=1),
     metavar="SECONDS",
-    help="The time for a process's shutdown, up to 1800. Default: 30, 90 in a container, or 120 with a volume.",
+    help="The time for a process's shutdown, up to 1800. Default: 30, or 120 with a volume.",
 )
 @repeated("--unset", metavar="KEY", help="Remove a setting, such as memory or env.THRESHOLD. May be repeated.")
 def config(model: str, **options: Unpack[_Changes]) -> None:

@@ -7,8 +7,6 @@ from typing import Final
 WORK_S: Final = 60.0
 """For open requests and background work, before the signal."""
 STOP_TIMEOUT_S: Final = 30
-CONTAINER_STOP_TIMEOUT_S: Final = WORK_S + STOP_TIMEOUT_S
-"""No drain sees a container's background work. Its server finishes that after the signal."""
 VOLUME_STOP_TIMEOUT_S: Final = 120
 """A kill may cut off a file that is being saved."""
 STOP_TIMEOUT_MAX_S: Final = 1_800
@@ -19,7 +17,7 @@ EXIT_WORK_CUT: Final = 113
 """The exit status of a process that has shut down, but had to cancel work first."""
 
 
-def stop_timeout_s(setting_s: int, *, has_volume: bool, is_container: bool = False, grace_s: float = 0.0) -> float:
+def stop_timeout_s(setting_s: int, *, has_volume: bool, grace_s: float = 0.0) -> float:
     """The wait after the signal. `setting_s`: 0 if unset. `grace_s`: that of a Compose file."""
-    default_s = VOLUME_STOP_TIMEOUT_S if has_volume else CONTAINER_STOP_TIMEOUT_S if is_container else STOP_TIMEOUT_S
+    default_s = VOLUME_STOP_TIMEOUT_S if has_volume else STOP_TIMEOUT_S
     return min(max(setting_s or default_s, grace_s), STOP_TIMEOUT_MAX_S)

@@ -6,7 +6,9 @@ model is refused if a bug in its code fails all of them (code_errors.py).
 
 from __future__ import annotations
 
+import inspect
 import io
+import os
 import sys
 import time
 from collections.abc import Sequence
@@ -93,7 +95,8 @@ def _with_databases(signature: Signature, folder: Path) -> Signature:
 
 def _is_kept(path: Path) -> bool:
     """A large file of the project is a link too, but not into a volume."""
-    return any(folder.match(f"{VOLUMES}/*/{FILES}") for folder in path.resolve().parents)
+    real = Path(inspect.unwrap(os.path.realpath)(path))  # the app's own `realpath` hides the volume
+    return any(folder.match(f"{VOLUMES}/*/{FILES}") for folder in real.parents)
 
 
 def _with_effects(signature: Signature) -> Signature:

@@ -82,8 +82,7 @@ class ProcessStop:
     def timeout_s(self) -> float:
         if not self.model:
             return EXIT_S
-        has_volume, is_container = self._sandbox.volume is not None, self._sandbox.container is not None
-        return stop_timeout_s(self.setting_s, has_volume=has_volume, is_container=is_container, grace_s=self._grace_s)
+        return stop_timeout_s(self.setting_s, has_volume=self._sandbox.volume is not None, grace_s=self._grace_s)
 
     @property
     def is_clean(self) -> bool:

@@ -32,7 +32,7 @@ atexit.register(step, "save")
 def test_down_stops_all_apps_at_once_with_a_quorum_and_reports_a_kill(tmp_path):
     (tmp_path / "app.py").write_text(APP)
     cluster, port = Cluster(3), free_ports(1)
-    cluster.configure(drain_s=1, app_stop_s=8)
+    cluster.configure(drain_s=1, app_stop_s=12)
     cluster.configure("n1", http=f"127.0.0.1:{port}")
     cluster.configure("n3", labels="disk")
 

@@ -141,11 +141,6 @@ async def test_work_of_the_agent_is_given_back_without_a_kill(tmp_path):
     assert process.runner.has_ended_cleanly
 
 
-def test_a_container_has_the_time_for_background_work_after_the_signal():
-    assert stop_timeout_s(0, has_volume=False, is_container=True) == 60 + 30
-    assert stop_timeout_s(5, has_volume=False, is_container=True) == 5
-
-
 def test_compose_only_raises_the_timeout():
     assert stop_timeout_s(0, has_volume=False) == 30
     assert stop_timeout_s(0, has_volume=True, grace_s=10) == 120
