@@ -30,7 +30,6 @@ from idunno.client.files.transfer import Progress
 from idunno.connectors.registry import scheme_of
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.coordinator.state_machine.schema.records import Block
-from idunno.features.volumes.client.notices import refresh_copies
 from idunno.wire.calls import Item, Stream
 
 if TYPE_CHECKING:
@@ -102,6 +101,8 @@ class Backups(Base):
         >>> await cluster.snapshot("backup.idunno", passphrase="correct horse battery")
         >>> await cluster.snapshot("s3://backups/idunno")
         """
+        from idunno.features.volumes.client.notices import refresh_copies
+
         if passphrase is not None:
             from idunno.coordinator.backup_file import check_passphrase
 

@@ -1,4 +1,4 @@
-"""Client methods for volumes."""
+"""Client methods for volumes. They import late what would slow the start of every command."""
 
 from __future__ import annotations
 
@@ -11,13 +11,9 @@ from pathlib import Path
 from idunno.base.errors import Conflict
 from idunno.base.text import escaped, some_of
 from idunno.client.connection.base import TRANSFER_S, Base, log, new_request
-from idunno.coordinator.state_machine.schema.names import upload_name
-from idunno.features.stops.client import reporting_kills
 from idunno.features.volumes import api
 from idunno.features.volumes.api import VolumeCopyInfo, VolumeInfo
-from idunno.features.volumes.client import upload, volumes_of
-from idunno.features.volumes.client.download import check_empty, download
-from idunno.features.volumes.client.notices import warn_if_marked
+from idunno.features.volumes.client import volumes_of
 from idunno.scheduler.api.calls import ByModel
 
 
@@ -46,6 +42,9 @@ class Volumes(Base):
 
         >>> await cluster.get_volume("notes", "saved")
         """
+        from idunno.features.volumes.client.download import check_empty, download
+        from idunno.features.volumes.client.notices import warn_if_marked
+
         await asyncio.to_thread(check_empty, Path(folder))
         deadline = self._deadline(TRANSFER_S)
         stored = await self._call(api.GET_COPY, api.ByCopy(model, copy), deadline)
@@ -55,7 +54,7 @@ class Volumes(Base):
         return stored.info
 
     async def put_volume(
-        self, model: str, folder: str | os.PathLike[str], *, confirm: Callable[[], None] = lambda: None
+        self, model: str, folder: str | os.PathLike[str], *, confirm: Callable[[], None] | None = None
     ) -> None:
         """Replace all files of a model's volume with a folder like that of `get_volume`.
 
@@ -65,12 +64,17 @@ class Volumes(Base):
 
         >>> await cluster.put_volume("notes", "saved")
         """
+        from idunno.coordinator.state_machine.schema.names import upload_name
+        from idunno.features.stops.client import reporting_kills
+        from idunno.features.volumes.client import upload
+
         top, request = Path(folder), new_request()
         places = (await self._call(api.PLAN_PUT, ByModel(model))).places
         entries = await asyncio.to_thread(upload.entries_of, top, (await self.volume(model)).limit)
         for warning in upload.layout_warnings(top, entries, places):
             log.warning("warning: %s", warning)
-        confirm()
+        if confirm is not None:
+            confirm()
         deadline = self._deadline(TRANSFER_S)
         source, name = upload.source_of(top, entries), upload_name(model, request)
         await self.file_client.put(source, name, system=True, timeout_s=deadline.left_s("the upload"))
@@ -90,6 +94,8 @@ class Volumes(Base):
 
         >>> (await cluster.move_volume("notes")).node
         """
+        from idunno.features.stops.client import reporting_kills
+
         request = api.Move(model, (await self.volume(model)).epoch, new_request(), to or "")
         async with reporting_kills(self, model, log.warning):
             return await self._call(api.MOVE_VOLUME, request, self._deadline(TRANSFER_S))
@@ -110,6 +116,8 @@ class Volumes(Base):
         >>> (await cluster.restore_volume("notes", dry_run=True)).age_s
         >>> await cluster.restore_volume("notes", copy=4, overwrite=True)
         """
+        from idunno.features.stops.client import reporting_kills
+
         request = api.Restore(model, new_request(), copy, dry_run, overwrite=overwrite, rollback=rollback)
         async with nullcontext() if dry_run else reporting_kills(self, model, log.warning):
             restored = await self._call(api.RESTORE_VOLUME, request, self._deadline(TRANSFER_S))

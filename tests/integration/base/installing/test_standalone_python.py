@@ -64,7 +64,7 @@ def test_a_container_is_measured(monkeypatch):
 
 def test_a_container_is_stopped(process, monkeypatch):
     monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
-    terminate(Path(f"/proc/{process.pid}"))
+    terminate(Path(f"/proc/{process.pid}"), signal.SIGTERM, lambda: None)
     assert process.wait(60) < 0
     with pytest.raises(ProcessLookupError):
         pidfd_open(process.pid)

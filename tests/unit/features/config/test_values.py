@@ -25,6 +25,7 @@ FULL = ModelConfig(
     True,
     ("app.db", "data"),
     10**9,
+    45,
 )
 
 
