@@ -38,7 +38,7 @@ def kept(copies: Copies, now_ms: int, limit: int, size_of: SizeOf, restored: int
     COPIES_KEPT. `restored`: the number of the last restore's copy."""
     essential = _essential(copies, restored)
     numbers, parts, space = set[int](), set[str](), 0
-    for copy in (*essential, *_by_value(copies, now_ms)):
+    for copy in (*essential, *_by_value(copies, now_ms, restored)):
         added = sum(map(size_of, set(copy.files) - parts))
         if copy in essential or len(numbers) < COPIES_KEPT or not added or space + added <= limit:
             numbers.add(copy.number)
@@ -66,13 +66,14 @@ def _essential(copies: Copies, restored: int) -> list[VolumeCopy]:
     return [group[0] for group in groups if group]
 
 
-def _by_value(copies: Copies, now_ms: int) -> Iterator[VolumeCopy]:
+def _by_value(copies: Copies, now_ms: int, restored: int) -> Iterator[VolumeCopy]:
     """Those that are worth keeping. One may come several times."""
     groups = (
         _of_versions(copies),
         _before_changes(copies)[:CHANGES_KEPT],
         [one for one in copies if one.consistency == KILLED][:KILLS_KEPT],
         copies[:COPIES_KEPT],
+        [one for one in copies if restored and abs(one.number - restored) < COPIES_KEPT],  # the next ones to try
         _by_age(copies, now_ms, HOUR_MS, HOURS_KEPT),
         _by_age(copies, now_ms, DAY_MS, DAYS_KEPT),
     )
@@ -103,10 +104,9 @@ def _of_versions(copies: Copies) -> list[VolumeCopy]:
 
 
 def _by_age(copies: Copies, now_ms: int, step_ms: int, steps: int) -> list[VolumeCopy]:
-    """The one that was the newest at each full hour or day."""
+    """The one that was the newest at each full hour or day, or else the oldest."""
     moments = [(now_ms // step_ms - back) * step_ms for back in range(steps + 1)]
-    found = (next((one for one in copies if one.at_ms <= moment), None) for moment in moments)
-    return [one for one in found if one is not None]
+    return [next((one for one in copies if one.at_ms <= moment), copies[-1]) for moment in moments]
 
 
 def _last_clean_before(marked: VolumeCopy, copies: Copies) -> list[VolumeCopy]:

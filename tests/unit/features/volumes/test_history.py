@@ -116,6 +116,14 @@ def test_a_cluster_keeps_three_copies_until_its_upgrade():
     assert numbers(world) == {6, 5, 4, 2}
 
 
+def test_a_restore_leaves_the_next_copies_to_try_and_a_young_volume_its_first(world):
+    for _ in range(9):
+        copy(world)
+    world.do(v.ReplaceFiles(*now(world), 9), request="r1")
+    copy(world), copy(world, precedes_restore=True)
+    assert numbers(world) == {1, 7, 8, 9, 10, 11}
+
+
 def test_an_owner_deletes_any_copy_but_the_last(world):
     shared, own = copy(world), copy(world)
     copy(world, shared)
