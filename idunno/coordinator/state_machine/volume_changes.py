@@ -151,16 +151,16 @@ def _record_copy(machine: MachineState, command: v.RecordCopy, caller: Caller) -
 
 
 def _add_copy(machine: MachineState, volume: VolumeRecord, copy: VolumeCopy) -> VolumeRecord:
-    if copy in volume.copies:
+    if copy in (replace(one, is_first_attempt=False) for one in volume.copies):
         return volume
     _check_copy(machine, volume, copy)
-    copies = (copy, *volume.copies)
     if machine.roster.machine_version < HISTORY_SINCE:
-        copies = kept_copies.kept_in_version_9(copies)
+        copies = kept_copies.kept_in_version_9((copy, *volume.copies))
     else:
+        copy = replace(copy, is_first_attempt=kept_copies.is_first_attempt(copy, volume.copies))
         limit = kept_copies.space_limit(machine.configs.of(volume.model).volume_limit)
         restored = volume.replacement.copy if volume.replacement else 0
-        copies = kept_copies.kept(copies, machine.now_ms, limit, machine.stored_size, restored)
+        copies = kept_copies.kept((copy, *volume.copies), machine.now_ms, limit, machine.stored_size, restored)
     return replace(_with_copies(machine, volume, copies), source=copy.number)
 
 

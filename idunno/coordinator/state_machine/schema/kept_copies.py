@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import groupby
+from itertools import groupby, takewhile
 from typing import Final, TypeAlias
 
 from idunno.coordinator.state_machine.schema.volumes import COPIES_KEPT, VolumeCopy
@@ -31,6 +31,12 @@ def space_limit(volume_limit: int) -> int:
 def space_of(copies: Iterable[VolumeCopy], size_of: SizeOf) -> int:
     """A part that several copies share counts once."""
     return sum(map(size_of, {name for copy in copies for name in copy.files}))
+
+
+def is_first_attempt(new: VolumeCopy, copies: Copies) -> bool:
+    """It is stored, because the copies between two periods of a version may be deleted."""
+    period = takewhile(lambda one: one.version == new.version, copies)
+    return new.precedes_rollout and not any(one.precedes_rollout for one in period)
 
 
 def kept(copies: Copies, now_ms: int, limit: int, size_of: SizeOf, restored: int = 0) -> tuple[VolumeCopy, ...]:
@@ -94,7 +100,7 @@ def _of_versions(copies: Copies) -> list[VolumeCopy]:
     for position, (_, of_version) in enumerate(groupby(copies, lambda one: one.version)):
         period = list(of_version)
         if attempts := [one for one in period if one.precedes_rollout]:
-            firsts.append(attempts[-1])
+            firsts += [one for one in attempts if one.is_first_attempt] or attempts[-1:]
         elif position:  # it was replaced without that copy
             firsts.append(period[0])
     versions = list(dict.fromkeys(one.version for one in firsts))[:VERSIONS_KEPT]

@@ -29,6 +29,7 @@ class VolumeCopy(Record, frozen=True):
     precedes_restore: bool = False
     version: int = 0  # that served at that moment; 0: not known
     consistency: str = ""  # CLEAN | BUSY | KILLED; "": not known
+    is_first_attempt: bool = False  # to replace its version since that took over; the state machine sets it
 
 
 class Replacement(Record, frozen=True):
