@@ -59,6 +59,23 @@ def test_a_copy_has_one_moment_of_a_container_that_writes_on(engine, tmp_path):
         assert len(app.files()["data/a"]) > len(files["data/a"])
 
 
+def test_restored_and_uploaded_files_keep_their_owners(engine, tmp_path):
+    with plain_machine(tmp_path) as machine:
+        app = App(machine, engine, 1)
+        app.deploy(1001)
+        (folder,) = machine.path(CLUSTER).glob("*/volumes/*")
+        starts = folder / "files/data/starts"
+        other = starts.stat().st_uid + 1  # as of a server that has dropped its privileges
+        inside = f"{CLUSTER}/{'/'.join(folder.parts[-3:])}/files/data/other"
+        machine.sudo("sh", "-c", f"touch {inside} && chown {other}:{starts.stat().st_gid} {inside}")
+        app.files()
+        for words in (["put", "m", f"{HOME}/saved"], ["restore", "m", "--copy", 1]):
+            machine.idunno("volume", *words, "--yes")
+            assert starts.read_text().split() == ["image", "1001", "1001"]
+            assert starts.with_name("other").stat().st_uid == other
+        until(lambda: not list(folder.glob("replaced-*")), "the removal of the old files")
+
+
 def test_files_pass_from_the_image_to_another_user_and_to_the_sandbox(engine, tmp_path):
     with plain_machine(tmp_path) as machine:
         app = App(machine, engine, 1)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from idunno.formats.volume_copies import PIECE_BYTES_MAX, PLACES_FILE
-from idunno.sandbox.volumes import packing, places, trees
+from idunno.sandbox.volumes import owners, packing, places, trees
 from idunno.sandbox.volumes.layout import FILES
 
 INCOMING: Final = "incoming"
@@ -35,6 +35,8 @@ def unpack(source: BinaryIO, folder: Path, root_id: int | None, limit: int, rese
             )
 
     packing.unpack(source, folder / INCOMING, root_id, count)
+    if root_id is not None:
+        owners.inherit(folder / INCOMING, folder / FILES, root_id)
     if not os.path.lexists(folder / INCOMING / PLACES_FILE):  # or the next start would count as the first
         places.copy_record(folder / FILES, folder / INCOMING)
 

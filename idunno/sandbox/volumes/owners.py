@@ -38,6 +38,18 @@ def give_to(top: Path, owner: Owner, root_id: int) -> None:
     os.lchown(top, *owner)  # last, so that an interrupted change is repeated
 
 
+def inherit(top: Path, earlier: Path, root_id: int) -> None:
+    """Give uploaded files the owners of the same paths in `earlier`, or else that of their folder.
+    An entry point may start its server as another user, which must still write them."""
+    statuses = {found.path: found.status for found in walk(earlier)}
+    for found in walk(top):
+        if found.status.st_uid < root_id:
+            before = statuses.get(found.path) or (top / found.path).parent.lstat()
+            os.lchown(top / found.path, before.st_uid, before.st_gid)
+            if stat.S_ISDIR(found.status.st_mode) and stat.S_ISDIR(before.st_mode):
+                os.chmod(found.handle, usable_mode(before.st_mode, is_folder=True))
+
+
 def take_back(top: Path) -> None:
     """Give all files to the node's user. A sandboxed process cannot change their modes."""
     for found in walk(top):

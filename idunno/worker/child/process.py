@@ -355,6 +355,10 @@ class ChildRunner:
                 yield is_at_rest and self._stop.phase != "signalled"
 
     @property
+    def is_stopping(self) -> bool:
+        return self._closing is not None
+
+    @property
     def has_ended_cleanly(self) -> bool:
         return self._stop.is_clean
 

@@ -175,6 +175,9 @@ class Runner(Protocol):
         ...
 
     @property
+    def is_stopping(self) -> bool: ...
+
+    @property
     def has_ended_cleanly(self) -> bool:
         """Whether it has finished its work and its shutdown, without a kill or a crash. This is
         final as soon as it is not `alive`."""

@@ -25,7 +25,7 @@ from idunno.worker.volumes.holding import Holding
 from idunno.worker.volumes.writer import Writer
 
 PAUSE_MAX_S: Final = 25.0
-"""Requests wait for 30 s."""
+"""Many clients give up after 30 s."""
 AFTER_STOP_S: Final = 300.0
 """An app may rewrite all its files as it stops, and the copy before a rollout matters most."""
 CATCH_UPS_MAX: Final = 3
@@ -51,6 +51,11 @@ class Copies:
             except DiskFailed:  # half a mirror only takes room from the app
                 await on_disk(lambda: folders.remove(str(self._holding.folder.path / MIRROR)))
                 raise
+
+    async def before_rollout_without_mirror(self) -> None:
+        """For a disk without room. Requests then wait for the upload too."""
+        async with self._last_copy(precedes_rollout=True) as copy:
+            await self._record(copy)
 
     async def release(self) -> None:
         """End the process, and hand the volume over, unless the move is called off first."""
@@ -87,12 +92,12 @@ class Copies:
                 await self.make(self._writer.paused)
 
     @asynccontextmanager
-    async def _last_copy(self, *, precedes_restore: bool = False) -> AsyncIterator[VolumeCopy | None]:
+    async def _last_copy(self, **occasion: bool) -> AsyncIterator[VolumeCopy | None]:
         """End the process, and store its files. This reads every byte, trusts no file's time, and
         needs no room on the disk."""
         async with self._one_at_a_time, self._writer.ended() as consistency:
             async with helper_for(self._holding.folder.path) as helper:
-                copy = await self._store(helper, replace(self._now(consistency), precedes_restore=precedes_restore))
+                copy = await self._store(helper, replace(self._now(consistency), **occasion))
             yield copy
 
     async def _make(self, helper: Helper, at_rest: AtRest, *, precedes_rollout: bool) -> None:

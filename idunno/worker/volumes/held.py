@@ -234,6 +234,9 @@ class HeldVolume:
         async def copy() -> None:
             with suppress(IdunnoError):  # it is reported
                 await self._copy(at_rest, precedes_rollout=True)
+            if not is_mirrored.is_set():
+                is_stopping.set()
+                await self._copy_without_mirror()
 
         task = self._tasks.begin(copy(), f"copy of volume {self.holding.model}")
         task.add_done_callback(lambda _: is_mirrored.set())
@@ -245,3 +248,10 @@ class HeldVolume:
         finally:
             if not is_stopping.is_set():
                 task.cancel()
+
+    async def _copy_without_mirror(self) -> None:
+        try:
+            async with asyncio.timeout(ROLLOUT_COPY_S):
+                await self._copies.before_rollout_without_mirror()
+        except (IdunnoError, TimeoutError) as error:
+            log.warning("no copy before a rollout", extra={"model": self.holding.model, "error": repr(error)})

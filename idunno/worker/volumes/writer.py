@@ -93,8 +93,11 @@ class Writer:
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[str]:
         """No file changes in this context. It yields their consistency. Raises IdunnoError."""
-        async with self._turn, self._stopped(runner) if (runner := self.running) else self._unused() as consistency:
-            yield consistency
+        async with self._turn:
+            if (runner := self.running) and runner.is_stopping:  # a pause would use up the time for its save
+                await runner.close()
+            async with self._stopped(runner) if (runner := self.running) else self._unused() as consistency:
+                yield consistency
 
     @asynccontextmanager
     async def ended(self) -> AsyncIterator[str]:

@@ -3,7 +3,7 @@
 import pytest
 
 import idunno
-from tests.cluster.harness import Cluster, free_ports
+from tests.cluster.harness import Cluster, free_ports, until
 
 MODEL = """
 import atexit, os, pathlib, time
@@ -48,3 +48,17 @@ def test_the_timeout_applies_to_the_running_process_and_a_kill_is_reported_once(
     assert "version 1" in warning
     assert "idunno config m --stop-timeout" in warning
     assert "idunno logs --model m" in failure
+
+
+def test_a_copy_during_a_shutdown_waits_for_the_save(tmp_path):
+    (tmp_path / "model.py").write_text(MODEL.replace("(time.sleep(2.5)", "(open('data/begun', 'w'), time.sleep(2.5)"))
+    with Cluster(1) as cluster, idunno.connect(str(cluster.directory)) as client:
+        client.set_config("m", volumes=["data"])
+        client.deploy("m", tmp_path)
+        client.predict("m", ["save"])
+        restart = cluster.start("restart", "m")
+        until(lambda: list(cluster.directory.glob("n1/volumes/*/files/data/begun")), "the shutdown")
+        assert client.get_volume("m", tmp_path / "copy").consistency == "clean"
+        assert (tmp_path / "copy/data/saved").exists()
+        restart.communicate(timeout=60)
+        assert restart.returncode == 0

@@ -26,6 +26,8 @@ def test_an_owner_gets_earlier_files_back(tmp_path):
     with cluster:
         owner = WayBack(cluster, tmp_path)
         owner.undo_a_migration()
+        [index] = until(lambda: list(cluster.directory.glob("n1/volumes/*/mirror/index-*[0-9a-f]")), "the mirror")
+        index.write_text("damaged")  # its next update fails, as on a full disk
         owner.undo_one_that_the_old_version_cannot_read()
         owner.edit_the_files()
         owner.copy_during_a_request()

@@ -61,12 +61,14 @@ def kept_in_version_9(copies: tuple[VolumeCopy, ...]) -> tuple[VolumeCopy, ...]:
 
 def _essential(copies: Copies, restored: int) -> list[VolumeCopy]:
     """Those that undo a loss, the last change, or what a rollback has left behind."""
-    newest = copies[0]
+    newest, attempts = copies[0], [one for one in copies if one.precedes_rollout]
     groups = (
         [newest],
         [one for one in copies if one.consistency == CLEAN],
         _before_changes(copies),
         [one for one in _of_versions(copies) if one.version == newest.version],
+        [one for one in attempts if one.version == newest.version],
+        [one for one in attempts if one.version != newest.version],
         [one for one in copies if one.number == restored],
     )
     return [group[0] for group in groups if group]

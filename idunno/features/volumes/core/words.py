@@ -43,5 +43,7 @@ def way_back(volume: VolumeInfo, version: int, *, has_failed: bool) -> Iterator[
 
 def _last_attempts(copies: list[VolumeCopyInfo], version: int) -> list[VolumeCopyInfo]:
     """The copies before the attempts to replace the version, when it last served."""
-    periods = groupby((one for one in copies if one.precedes_rollout), lambda one: one.version)
-    return next((list(period) for its_version, period in periods if its_version == version), [])
+    for its_version, period in groupby(copies, lambda one: one.version):
+        if its_version == version and (attempts := [one for one in period if one.precedes_rollout]):
+            return attempts
+    return []

@@ -101,6 +101,14 @@ def test_without_space_the_copy_that_a_rollback_names_outranks_those_of_bad_vers
     assert [one.number for one in kept_copies.kept(copies, 10, 0, lambda name: 10)] == [5, 3, 1]
 
 
+def test_without_space_a_rollback_finds_the_files_as_its_version_left_them():
+    copies = ()
+    for number, version in enumerate([1, 1, 2, 2, 1, 1], 1):  # a failed deploy, a bad one, and its rollback
+        new = v.VolumeCopy(number, number, 10, (str(number),), number in (1, 2, 4), version=version)
+        copies = kept_copies.kept((new, *copies), 10, 0, lambda name: 10)
+    assert 2 in [one.number for one in copies]
+
+
 def test_a_cluster_keeps_three_copies_until_its_upgrade():
     world = World()
     world.do(c.RaiseVersion(9), ADMIN)
