@@ -68,8 +68,8 @@ def test_restored_and_uploaded_files_keep_their_owners(engine, tmp_path):
         other = starts.stat().st_uid + 1  # as of a server that has dropped its privileges
         inside = f"{CLUSTER}/{'/'.join(folder.parts[-3:])}/files/data/other"
         machine.sudo("sh", "-c", f"touch {inside} && chown {other}:{starts.stat().st_gid} {inside}")
-        app.files()
-        for words in (["put", "m", f"{HOME}/saved"], ["restore", "m", "--copy", 1]):
+        saved = machine.idunno("volume", "get", "m", f"{HOME}/saved")
+        for words in (["restore", "m", "--copy", saved["number"]], ["put", "m", f"{HOME}/saved"]):
             machine.idunno("volume", *words, "--yes")
             assert starts.read_text().split() == ["image", "1001", "1001"]
             assert starts.with_name("other").stat().st_uid == other

@@ -37,6 +37,7 @@ def unpack(source: BinaryIO, folder: Path, root_id: int | None, limit: int, rese
     packing.unpack(source, folder / INCOMING, root_id, count)
     if root_id is not None:
         owners.inherit(folder / INCOMING, folder / FILES, root_id)
+        trees.sync_tree(folder / INCOMING)
     if not os.path.lexists(folder / INCOMING / PLACES_FILE):  # or the next start would count as the first
         places.copy_record(folder / FILES, folder / INCOMING)
 

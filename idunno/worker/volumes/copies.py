@@ -53,8 +53,8 @@ class Copies:
                 raise
 
     async def before_rollout_without_mirror(self) -> None:
-        """For a disk without room. Requests then wait for the upload too."""
-        async with self._last_copy(precedes_rollout=True) as copy:
+        """For a disk without room. Requests then wait for the upload too. Raises TimeoutError."""
+        async with self._last_copy(AFTER_STOP_S, precedes_rollout=True) as copy:
             await self._record(copy)
 
     async def release(self) -> None:
@@ -92,11 +92,11 @@ class Copies:
                 await self.make(self._writer.paused)
 
     @asynccontextmanager
-    async def _last_copy(self, **occasion: bool) -> AsyncIterator[VolumeCopy | None]:
+    async def _last_copy(self, timeout_s: float | None = None, **occasion: bool) -> AsyncIterator[VolumeCopy | None]:
         """End the process, and store its files. This reads every byte, trusts no file's time, and
         needs no room on the disk."""
         async with self._one_at_a_time, self._writer.ended() as consistency:
-            async with helper_for(self._holding.folder.path) as helper:
+            async with asyncio.timeout(timeout_s), helper_for(self._holding.folder.path) as helper:
                 copy = await self._store(helper, replace(self._now(consistency), **occasion))
             yield copy
 

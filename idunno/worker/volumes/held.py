@@ -251,7 +251,6 @@ class HeldVolume:
 
     async def _copy_without_mirror(self) -> None:
         try:
-            async with asyncio.timeout(ROLLOUT_COPY_S):
-                await self._copies.before_rollout_without_mirror()
+            await self._copies.before_rollout_without_mirror()
         except (IdunnoError, TimeoutError) as error:
             log.warning("no copy before a rollout", extra={"model": self.holding.model, "error": repr(error)})
