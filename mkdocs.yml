@@ -133,6 +133,7 @@ nav:
       - internals/architecture.md
       - internals/node.md
       - internals/deploy.md
+      - internals/planner.md
       - internals/gateway.md
       - internals/web-request.md
       - internals/runner.md

@@ -21,9 +21,9 @@ from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.launch import Start
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.kinds.usage import files_below
+from idunno.models.known import pythons
 from idunno.models.requirements.install_options import python_warnings
 from idunno.models.signature import Signature
-from idunno.models.starts import pythons
 from idunno.models.timeouts import app_timeout_s
 from idunno.runner import old_pickles, relaxed
 from idunno.runner.adapters.code_errors import reason

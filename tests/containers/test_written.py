@@ -20,9 +20,9 @@ from typing import Any
 
 import pytest
 
-from idunno.models.builds.build import plan_build
-from idunno.models.dockerfiles import installing, tools
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.builds.build import plan_build
+from idunno.planner.dockerfiles import installing, tools
+from idunno.planner.runs.options import ProjectOptions
 from tests.cluster.harness import Cluster, CommandFailed, free_ports
 from tests.containers.engine import Engine, write_files
 

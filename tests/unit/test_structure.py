@@ -28,8 +28,8 @@ TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
     *("base", "models", "formats", "jobs", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc"),
-    *("sandbox", "inputs", "runner", "runtimes", "scheduler", "worker", "client", "local", "gateway", "node"),
-    *("fs", "cli"),
+    *("sandbox", "inputs", "runner", "runtimes", "scheduler", "worker", "planner", "client", "local", "gateway"),
+    *("node", "fs", "cli"),
 ]
 """A package imports only those before it."""
 NEVER = {
@@ -37,10 +37,11 @@ NEVER = {
     "runtimes": {"wire", "membership", "consensus", "coordinator", "sdfs", "grep"},
     "scheduler": {"ipc", "sandbox", "inputs", "runner", "runtimes"},
     "worker": {"inputs", "runner", "runtimes"},
+    "planner": {*ORDER[: ORDER.index("planner")]} - {"base", "models"},
     "client": {"membership", "consensus", "ipc", "sandbox", "runner", "worker"},
     "local": {"membership", "consensus", "sandbox", "worker"},
-    "gateway": {"membership", "consensus", "coordinator", "sdfs", "sandbox", "runner", "worker", "local"},
-    "node": {"inputs", "runner", "runtimes", "client", "local"},
+    "gateway": {"membership", "consensus", "coordinator", "sdfs", "sandbox", "runner", "worker", "planner", "local"},
+    "node": {"inputs", "runner", "runtimes", "planner", "client", "local"},
     "fs": {"gateway", "node", "runner", "worker", "local"},
     "cli": {"gateway", "runner", "worker", "local"},
 }
@@ -76,7 +77,7 @@ CORES = [
 IMPURE = {"asyncio", "time", "socket", "os", "threading", "logging", "datetime", "subprocess", "pathlib"}
 NOT_IN_A_NODE = (
     *("numpy", "onnxruntime", "PIL", "click", "rich", "prompt_toolkit", "idunno.cli", "idunno.client"),
-    "huggingface_hub",
+    *("huggingface_hub", "idunno.planner"),
     # What a node needs later or never: the others wait for it until all is loaded that stands at
     # the top of a file.
     *("cryptography.x509", "ctypes", "gzip", "multiprocessing", "shutil", "tarfile", "tempfile", "zipfile"),
@@ -201,7 +202,9 @@ def test_folders_import_each_other_in_one_direction() -> None:
     assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the cycle
 
 
-@pytest.mark.parametrize("folders", [("cli",), ("client/deploy", "client/declarations", "client/api.py"), ("models",)])
+@pytest.mark.parametrize(
+    "folders", [("cli",), ("client/deploy", "client/declarations", "client/api.py"), ("models", "planner")]
+)
 def test_the_modules_of_commands_and_deploys_form_no_cycle(folders: tuple[str, ...]) -> None:
     """Imports in functions count, and so do those for types."""
     paths = [path for path in TOP.rglob("*.py") if any(path.is_relative_to(TOP / folder) for folder in folders)]

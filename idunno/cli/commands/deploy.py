@@ -476,7 +476,7 @@ async def _read_settings(
 def _show_plan(request: DeployRequest) -> None:
     from idunno.client.deploy.dry_run import dry_run
     from idunno.models.kinds import size_text
-    from idunno.models.projects.sending import summary
+    from idunno.planner.projects.sending import summary
 
     request, has_container, earlier, kept_note = _with_settings(request)
     try:

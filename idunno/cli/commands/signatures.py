@@ -38,8 +38,8 @@ from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import BUILT_IN, kind
-from idunno.models.runs.supplied import unsupplied
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
+from idunno.planner.runs.supplied import unsupplied
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import ModelInfo
 

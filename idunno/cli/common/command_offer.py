@@ -14,8 +14,8 @@ from idunno.cli.common.running import can_ask, note, report_failure, work
 
 if TYPE_CHECKING:
     from idunno.client.deploy.hint import Hint
-    from idunno.models.builds.whole_command import WholeCommand
-    from idunno.models.runs.options import ProjectOptions
+    from idunno.planner.builds.whole_command import WholeCommand
+    from idunno.planner.runs.options import ProjectOptions
 
 
 def offering_command(command: Callable[..., None]) -> Callable[..., None]:

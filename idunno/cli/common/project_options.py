@@ -9,7 +9,7 @@ import click
 from idunno.cli.common.options import LOCAL, repeated, settings, together
 
 if TYPE_CHECKING:
-    from idunno.models.runs.options import ProjectOptions
+    from idunno.planner.runs.options import ProjectOptions
 
 
 class ProjectFlags(TypedDict):
@@ -35,7 +35,7 @@ class ProjectFlags(TypedDict):
 
 
 def project_of(flags: ProjectFlags) -> ProjectOptions:
-    from idunno.models.runs.options import ProjectOptions, as_path
+    from idunno.planner.runs.options import ProjectOptions, as_path
 
     return ProjectOptions(
         web=flags["web"],
@@ -153,7 +153,7 @@ project_options: Final = together(
 
 def repeat_in_suggestions(*, but: set[str]) -> None:
     """Make the commands that messages suggest keep the given options."""
-    from idunno.models.runs.options import OTHER_WORDS
+    from idunno.planner.runs.options import OTHER_WORDS
 
     ctx, cluster = click.get_current_context(), settings().cluster
     words = ["--cluster", cluster] if cluster else []

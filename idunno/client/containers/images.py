@@ -15,9 +15,9 @@ from idunno.client.connection.base import Deadline
 from idunno.client.containers.engine import SILENCE_S, Engine, find_engine
 from idunno.client.containers.progress import Progress
 from idunno.client.containers.scratch import remove_abandoned
-from idunno.models.builds.build import Build
-from idunno.models.builds.plans import ContainerPlan
 from idunno.models.images.archive import SavedImage, read_archive
+from idunno.planner.builds.build import Build
+from idunno.planner.builds.plans import ContainerPlan
 
 
 class MadeImage(NamedTuple):

@@ -37,7 +37,7 @@ from idunno.models.hosted.links import links_in, links_setting
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.sizes import exact_size
 from idunno.models.hosted.volumes import normal_path
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
 

@@ -15,10 +15,10 @@ from idunno.client.serving.stored import stored_bytes, stored_run_files
 from idunno.client.sources.provenance import Resolved
 from idunno.features.machines import client as machines
 from idunno.models import model_toml
-from idunno.models.builds.plans import ContainerPlan
-from idunno.models.builds.versions import recorded_flags
 from idunno.models.images.archive import read_archive
 from idunno.models.kinds.launch import Launch
+from idunno.planner.builds.plans import ContainerPlan
+from idunno.planner.builds.versions import recorded_flags
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import VERSIONS, ByModel
 

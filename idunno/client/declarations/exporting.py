@@ -29,14 +29,14 @@ from idunno.client.serving.stored import is_stored, origin_of_version, stored_by
 from idunno.features.accuracy.api import Tracking
 from idunno.features.config.client import config_of
 from idunno.features.replicas import client as replicas
-from idunno.models.builds.places import EXPORTED_IMAGE
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import is_one_process
 from idunno.models.kinds import Origin, entry_of, kind, upstream
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.find import find_project
-from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.spec import RunSpec
+from idunno.planner.builds.places import EXPORTED_IMAGE
+from idunno.planner.projects.find import find_project
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.applications import STORED_MODEL, Application, ByVersion, StoredModel
 from idunno.scheduler.api.calls import ModelInfo
 

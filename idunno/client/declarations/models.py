@@ -35,7 +35,6 @@ from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fin
 from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
-from idunno.models.builds.places import IMAGE, archive_in, is_image
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.needs import Needs
 from idunno.models.hosted.replication import WorkerCounts
@@ -44,7 +43,8 @@ from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import entry_in
 from idunno.models.kinds.repositories import Choices
-from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
+from idunno.planner.builds.places import IMAGE, archive_in, is_image
+from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.scheduler.api.applications import (
     ModelSettings,
     StoredModel,

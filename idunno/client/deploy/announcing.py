@@ -17,7 +17,7 @@ from idunno.models.hosted.link_advice import unused_links
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import kind
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.runs.spec import RunSpec
+from idunno.planner.runs.spec import RunSpec
 
 KEYS_SHOWN: Final = 12
 
@@ -71,7 +71,7 @@ def _choices(plan: VersionPlan) -> Iterator[str]:
 
 
 def _files(plan: VersionPlan) -> Iterator[str]:
-    from idunno.models.projects.sending import summary  # it would slow every command
+    from idunno.planner.projects.sending import summary  # it would slow every command
 
     found = plan.source.found
     if len(found.local) > 1 and plan.request.example is None and found.image is None:

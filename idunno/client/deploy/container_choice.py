@@ -11,7 +11,7 @@ from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.client.connection.base import Base
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.sources.provenance import Resolved
-from idunno.models.builds.places import implies_container
+from idunno.planner.builds.places import implies_container
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 
 NO_GPU: Final = "a container gets no GPU: deploy it with `--device cpu`"

@@ -22,9 +22,6 @@ from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
-from idunno.models.builds.build import Build
-from idunno.models.builds.plans import ContainerPlan, plan_container
-from idunno.models.builds.versions import container_version, recorded_flags
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import GPU, StatedNeeds
 from idunno.models.hosted.web import WEB
@@ -33,9 +30,12 @@ from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.projects.sending import CREDENTIALS, summary
-from idunno.models.runs.dropped import Dropped
-from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.planner.builds.build import Build
+from idunno.planner.builds.plans import ContainerPlan, plan_container
+from idunno.planner.builds.versions import container_version, recorded_flags
+from idunno.planner.projects.sending import CREDENTIALS, summary
+from idunno.planner.runs.dropped import Dropped
+from idunno.planner.runs.spec import RecordedFlags, run_spec
 
 
 def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path] = ()) -> ContainerPlan:

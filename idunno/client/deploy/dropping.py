@@ -22,9 +22,9 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import entry_in
-from idunno.models.runs.dropped import Dropped, dropped_counts, dropped_flags, dropped_warning
-from idunno.models.runs.spec import RunSpec
-from idunno.models.runs.supplied import names_in
+from idunno.planner.runs.dropped import Dropped, dropped_counts, dropped_flags, dropped_warning
+from idunno.planner.runs.spec import RunSpec
+from idunno.planner.runs.supplied import names_in
 from idunno.scheduler.api.applications import StoredModel
 
 
@@ -55,7 +55,7 @@ async def keep_options(client: Base, request: DeployRequest) -> tuple[DeployRequ
     )
     if serving.runtime != WEB or request.api or request.choices or not client._may_build:
         return replace(request, project=given), ""
-    from idunno.models.builds.redeploy import kept_note, kept_options, with_foreign_code  # it would slow other deploys
+    from idunno.planner.builds.redeploy import kept_note, kept_options, with_foreign_code  # it would slow other deploys
 
     files, in_container = {file.path for file in serving.files}, await choose_container(client, request)
     kept = await asyncio.to_thread(kept_options, given, old, files, in_container=in_container)

@@ -23,12 +23,12 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
 from idunno.models.kinds import FoundModel, kind, size_text
 from idunno.models.kinds.repositories import Choices
-from idunno.models.runs.options import ProjectOptions, as_names, as_path
-from idunno.models.runs.spec import RecordedFlags, run_spec
-from idunno.models.runs.supplied import unsupplied
+from idunno.planner.runs.options import ProjectOptions, as_names, as_path
+from idunno.planner.runs.spec import RecordedFlags, run_spec
+from idunno.planner.runs.supplied import unsupplied
 
 if TYPE_CHECKING:
-    from idunno.models.builds.build import Build
+    from idunno.planner.builds.build import Build
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,8 +142,8 @@ def _of_container(request: DeployRequest, path: str | Path, earlier: Earlier | N
     # These would slow `import idunno`.
     from idunno.client.containers.images import linux_architecture
     from idunno.client.deploy.containers import container_plan
-    from idunno.models.builds.versions import container_version
     from idunno.models.images.archive import read_archive
+    from idunno.planner.builds.versions import container_version
 
     container = container_plan(path, request, _expected_files(request))
     image = read_archive(container.archive) if container.archive else None

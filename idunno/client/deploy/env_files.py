@@ -13,7 +13,7 @@ from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
-from idunno.models.runs.supplied import names_in
+from idunno.planner.runs.supplied import names_in
 from idunno.scheduler.api.applications import StoredModel
 
 SEARCHED_BYTES_MAX: Final = 64 * 1024

@@ -13,7 +13,7 @@ from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.fetching.planning import export_at, was_warmed
 from idunno.models.kinds import kind
-from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.planner.runs.spec import RecordedFlags, run_spec
 
 
 async def add_fetched(

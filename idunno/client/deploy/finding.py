@@ -28,11 +28,11 @@ from idunno.features.secrets.client.deploying import Provisions
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.files import made_file
-from idunno.models.runs.dropped import Dropped
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.runs.dropped import Dropped
+from idunno.planner.runs.options import ProjectOptions
 
 if TYPE_CHECKING:
-    from idunno.models.builds.build import Build
+    from idunno.planner.builds.build import Build
 
 NO_PROJECT: Final = "a model of the hub, or a server"
 
@@ -132,7 +132,7 @@ async def find_files(
 
 def find_local_files(path: str | Path, request: DeployRequest) -> FoundModel:
     """The files of a model or project on this machine. Raises InvalidArgument, OSError."""
-    from idunno.models.projects.find import find_project  # it would slow every command
+    from idunno.planner.projects.find import find_project  # it would slow every command
 
     try:
         return find_project(example_or_path(path), request.api, request.choices, request.project)

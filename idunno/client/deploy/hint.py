@@ -17,17 +17,17 @@ from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
 from idunno.client.connection.base import Base, log
 from idunno.client.deploy.container_choice import choose_container, path_of
 from idunno.client.deploy.request import DeployRequest, Listener
-from idunno.models.builds.places import is_image
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
 from idunno.models.kinds import FoundModel
-from idunno.models.runs import remedies
-from idunno.models.runs.supplied import with_name
+from idunno.planner.builds.places import is_image
+from idunno.planner.runs import remedies
+from idunno.planner.runs.supplied import with_name
 
 if TYPE_CHECKING:  # these would slow other commands
-    from idunno.models.builds.attempts import Attempt
-    from idunno.models.builds.whole_command import WholeCommand
+    from idunno.planner.builds.attempts import Attempt
+    from idunno.planner.builds.whole_command import WholeCommand
 
 MESSAGES_MAX: Final = 500
 HINTS: ContextVar[list[Hint] | None] = ContextVar("hints", default=None)
@@ -72,7 +72,7 @@ class Hint:
             self.is_on = False
         if not self.is_on:
             return []
-        from idunno.models.builds.attempts import plan_attempt
+        from idunno.planner.builds.attempts import plan_attempt
 
         with _optional():
             self._attempt = plan_attempt(self._options, found)
@@ -88,7 +88,7 @@ class Hint:
         """The message, with all that is lacking in each command that it offers."""
         if not self.is_on or not _COMMAND.search(message):
             return message
-        from idunno.models.builds.whole_command import completed_line
+        from idunno.planner.builds.whole_command import completed_line
 
         def whole(line: re.Match[str]) -> str:
             commands = []
@@ -122,13 +122,13 @@ class Hint:
             error.args = (message,)
 
     def _own(self) -> Attempt:
-        from idunno.models.builds.attempts import Attempt
+        from idunno.planner.builds.attempts import Attempt
 
         return replace(self._attempt or Attempt(self._options), messages=list(self.messages))
 
     def _better_commands(self, own: Attempt) -> list[WholeCommand]:
         """A command that another message has offered is complete, unless a container is better."""
-        from idunno.models.builds.whole_command import whole_commands
+        from idunno.planner.builds.whole_command import whole_commands
 
         is_offered = any(map(_COMMAND.search, self.messages))
         commands = []

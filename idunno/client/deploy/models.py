@@ -184,7 +184,7 @@ class Models(Base):
         from idunno.client.deploy.request import DeployRequest, Listener, Rollout
         from idunno.client.deploy.steps import run_deploy
         from idunno.models.kinds.repositories import Choices
-        from idunno.models.runs.options import ProjectOptions, as_names, as_path
+        from idunno.planner.runs.options import ProjectOptions, as_names, as_path
 
         request = DeployRequest(
             model,

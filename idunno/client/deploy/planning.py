@@ -27,9 +27,9 @@ from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GivenOptions, entry_in
-from idunno.models.runs.dropped import Dropped
-from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
-from idunno.models.runs.supplied import unsupplied
+from idunno.planner.runs.dropped import Dropped
+from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
+from idunno.planner.runs.supplied import unsupplied
 from idunno.scheduler.api.calls import GET_MODEL, GetModel
 
 
@@ -110,7 +110,7 @@ def _given_options(source: Source) -> GivenOptions | None:
 
 
 def _name_in_project(file: Path, deployed: Path) -> str:
-    from idunno.models.projects.find import root_of  # it would slow deploys of model files
+    from idunno.planner.projects.find import root_of  # it would slow deploys of model files
 
     return Path(os.path.relpath(file, root_of(deployed))).as_posix()
 

@@ -21,8 +21,8 @@ from idunno.features.replay.core import fails_all, in_words, needs_warning
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.launch import START_SINCE, Start
-from idunno.models.runs.spec import RunSpec
 from idunno.models.signature import Signature, takes_raw
+from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.calls import VERSIONS, ByModel, ModelInfo
 
 UNTRIED: Final = "was not tried: it has loaded, but has answered no request"

@@ -11,7 +11,7 @@ from idunno.client.sources.provenance import Resolved
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.repositories import Choices
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.calls import ModelInfo
 from idunno.scheduler.api.canary import CanaryRule
 

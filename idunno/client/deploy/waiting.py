@@ -17,10 +17,10 @@ from idunno.client.serving.signatures import deploy_notices
 from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client.gate import Gate
 from idunno.features.refusals.client import warn_of_refusals
-from idunno.models.builds.places import IMAGE, archive_in, is_image
 from idunno.models.fetched.record import FETCHED_FOLDER
 from idunno.models.kinds import FoundModel
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.builds.places import IMAGE, archive_in, is_image
+from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, DeployModel, GetModel, ModelInfo
 

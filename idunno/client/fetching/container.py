@@ -26,7 +26,7 @@ from idunno.models.fetched.archives import Added, Archive, write_archive
 from idunno.models.fetched.layers import LayerPaths, digests_of
 from idunno.models.hosted.downloads import offline_variables
 from idunno.models.images.archive import SavedImage, layer_pieces, opened
-from idunno.models.starts.shell import assignments
+from idunno.planner.starts.shell import assignments
 from idunno.runtimes.web.container.ports import PortChoice, port_variable
 
 TASKS_MAX: Final = 32_768

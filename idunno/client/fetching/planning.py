@@ -14,7 +14,7 @@ from idunno.client.serving.stored import serving_version
 from idunno.models.fetched.fitting import Misfit, check_way, hash_of
 from idunno.models.fetched.record import FETCHED_SINCE, INDEX_PATH, Index
 from idunno.models.fetched.warm import WarmRequest, warm_requests
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,6 @@ from functools import cached_property
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.fetching.planning import checked_requests
-from idunno.models.builds.build import Build
-from idunno.models.builds.started_code import started_code
 from idunno.models.fetched.fitting import hash_of, places_of
 from idunno.models.fetched.layers import LayerPaths, merged, normal_path, read_paths
 from idunno.models.fetched.record import PROJECT
@@ -19,11 +17,13 @@ from idunno.models.fetched.staleness import input_hashes
 from idunno.models.fetched.warm import JSON, PAGE, WarmRequest
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
-from idunno.models.needs.code import Code
-from idunno.models.needs.downloads import Download, downloads_of
-from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.spec import RunSpec
-from idunno.models.starts.shell import assignments
+from idunno.planner.builds.build import Build
+from idunno.planner.builds.started_code import started_code
+from idunno.planner.needs.code import Code
+from idunno.planner.needs.downloads import Download, downloads_of
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.spec import RunSpec
+from idunno.planner.starts.shell import assignments
 
 
 @dataclass(frozen=True)

@@ -21,7 +21,7 @@ from idunno.models.fetched.staleness import app_files
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.runs.supplied import unfetched
+from idunno.planner.runs.supplied import unfetched
 
 
 def with_files(project: Project, fetched: FetchedFiles, scratch: Path) -> FoundModel:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, Protocol
 
 from idunno.models.fetched.archives import Added
 from idunno.models.fetched.warm import WarmRequest
-from idunno.models.runs.spec import RunSpec
+from idunno.planner.runs.spec import RunSpec
 
 STEP_S: Final = 3600.0
 """For the start, and for each request. Any of them may download gigabytes."""

@@ -20,7 +20,7 @@ from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.models.fetched.fitting import hash_of
 from idunno.models.fetched.record import FETCHED_FOLDER, INDEX_PATH, Index, index_in
 from idunno.models.kinds import size_text
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import APPLICATIONS, ListApplications, StoredModel
 from idunno.scheduler.api.calls import FileVersion
 from idunno.sdfs.core.api import REUSE, Reuse

@@ -15,11 +15,11 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.installing.certificates import system_ca_file
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES
 from idunno.features.secrets.client.env_files import read_env_file
-from idunno.models.dockerfiles.index_access import credentials_in
 from idunno.models.fetched.warm import WarmRequest
 from idunno.models.hosted.downloads import ONLINE_VARIABLES
-from idunno.models.runs.spec import RunSpec
-from idunno.models.starts.credentials import is_credential
+from idunno.models.known.credentials import is_credential
+from idunno.planner.dockerfiles.index_access import credentials_in
+from idunno.planner.runs.spec import RunSpec
 
 RARE_CHARS: Final = 8
 """A shorter value may be in weights by chance."""

@@ -13,7 +13,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
 from idunno.client.fetching.start import Response, Started
 from idunno.models.fetched.warm import WarmRequest
-from idunno.models.needs.downloads import Download
+from idunno.planner.needs.downloads import Download
 
 QUIET_S: Final = 4.0
 BACKGROUND_S: Final = 1800.0

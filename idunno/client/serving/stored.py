@@ -23,8 +23,8 @@ from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import GivenOptions, Launch, launch_in
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.runs.options import ServingFlags, number_flags
-from idunno.models.runs.spec import RecordedFlags, RunSpec, run_spec
+from idunno.planner.runs.options import ServingFlags, number_flags
+from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion, StoredModel
 from idunno.sdfs.core.block_id import block_id
 

@@ -22,10 +22,10 @@ from idunno.client.hub.sources import source_of
 from idunno.client.sources import mlflow
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity
 from idunno.connectors.registry import connector_of, without_secrets
-from idunno.models.builds.places import archive_in, is_image
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.builds.places import archive_in, is_image
+from idunno.planner.runs.options import ProjectOptions
 
 _STORED: Final = re.compile(r"(?:sdfs:|idunno://)/*(.*)", re.DOTALL)
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+_-]+:/{0,2}")
@@ -70,7 +70,7 @@ async def fetched(
     client: Base, resolved: Resolved, api: str, choices: Choices, progress: Progress | None, project: ProjectOptions
 ) -> AsyncIterator[FoundModel]:
     """A model that `is_remote`. Its files exist until the block ends."""
-    from idunno.models.projects.find import find_project
+    from idunno.planner.projects.find import find_project
 
     url = str(resolved.path)
     connector, stored = connector_of(url), _STORED.match(url)

@@ -10,7 +10,7 @@ from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
-from idunno.models.runs.spec import RunSpec
+from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
 from idunno.scheduler.api.containers import CONTAINER_WORKERS, AskWorkers
 

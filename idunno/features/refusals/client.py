@@ -19,8 +19,8 @@ from idunno.models.hosted.changed_files import how_to_keep, listed
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
-from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.remedies import LINKS, PROGRAMS, lacks_in, options_in
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.remedies import LINKS, PROGRAMS, lacks_in, options_in
 from idunno.scheduler.api.calls import ByModel
 
 log = logging.getLogger("idunno.client")
@@ -87,8 +87,8 @@ async def command_advice(
     if (stored := await serving_version(client, model)) is None:
         return []
     # These would slow other commands.
-    from idunno.models.builds.attempts import Attempt
-    from idunno.models.builds.whole_command import completed
+    from idunno.planner.builds.attempts import Attempt
+    from idunno.planner.builds.whole_command import completed
 
     spec = await stored_spec(client, stored, NO_CONFIG)
     files = {file.path for file in stored.files}

@@ -10,7 +10,7 @@ from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import FREE, INHERITED, REPLICATION_SINCE, SINGLE, WorkerCounts, is_one_process
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.launch import Launch
-from idunno.models.runs.spec import RunSpec
+from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.applications import StoredModel
 
 HOW_TO_REPLICATE: Final = "if it keeps no state in memory or files, deploy it with `--workers N` for replicas"

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from idunno.models.builds.context import file_digest
 from idunno.models.fetched.fitting import hash_of
+from idunno.models.kinds.digests import file_digest
 
 MODULE_BYTES_READ: Final = 10**6
 OF_A_LIBRARY: Final = re.compile(

@@ -14,7 +14,7 @@ from typing import Final
 from urllib.parse import parse_qsl, quote, urlencode
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.starts.credentials import is_credential
+from idunno.models.known.credentials import is_credential
 
 PAGE: Final = "page"
 """In place of a request: the user opens the app's page."""

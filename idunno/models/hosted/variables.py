@@ -13,6 +13,9 @@ VARIABLES_SINCE: Final = 8
 VARIABLES_MAX: Final = 200
 BYTES_MAX: Final = 32 * 1024
 """Of one secret, one .env file, or a version's plain variables. A certificate chain fits."""
+LINE_LENGTH_MAX: Final = 8000
+"""Of a command."""
+_VARIABLE: Final = re.compile(r"\$(?:([A-Za-z_]\w*)|\{(\w+)(?::?[-=]([^}]*))?\})")
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,127}")
 _RESERVED: Final = re.compile(r"HOME|TMPDIR|IDUNNO_.*")
 READ_AT_START: Final = re.compile(r"LD_.*|PYTHON(PATH|HOME|HASHSEED|UTF8)|(OMP|MKL|OPENBLAS)_NUM_THREADS")
@@ -47,3 +50,13 @@ def checked_variables(variables: Mapping[str, object]) -> dict[str, str]:
             f"use at most {BYTES_MAX:,} bytes and {VARIABLES_MAX} variables"
         )
     return checked
+
+
+def expanded(word: str, variables: Mapping[str, str]) -> str:
+    """The word with the values of `$NAME` and `${NAME:-DEFAULT}`. Unknown variables stay."""
+
+    def value(found: re.Match[str]) -> str:
+        default = found[0] if found[3] is None else found[3]
+        return variables.get(found[1] or found[2], default)
+
+    return _VARIABLE.sub(value, word)[:LINE_LENGTH_MAX]

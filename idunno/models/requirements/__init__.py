@@ -1,4 +1,4 @@
-# The format of a version's requirements.txt. The client writes it (models/packages), and workers
+# The format of a version's requirements.txt. The client writes it (planner/packages), and workers
 # install it (worker/environments). stored.py reads it as a whole.
 #
 # Rule 1: a line names a package, and optionally extras, versions, a marker and hashes. Paths, URLs

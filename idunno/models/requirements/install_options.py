@@ -11,8 +11,8 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
+from idunno.models.known.pythons import allows
 from idunno.models.requirements import NAME, applies, directives
-from idunno.models.starts.pythons import allows
 
 OPTIONS_SINCE: Final = 9
 """The state machine version from which all workers read them."""

@@ -1,4 +1,4 @@
-"""The kind of ASGI and WSGI apps. It recognises no path: models/projects/ discovers them."""
+"""The kind of ASGI and WSGI apps. It recognises no path: planner/projects/ discovers them."""
 
 from __future__ import annotations
 

@@ -16,8 +16,8 @@ from types import ModuleType
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
+from idunno.models.hosted.variables import expanded
 from idunno.models.kinds.launch import Launch, Start
-from idunno.models.starts.shell import expanded
 from idunno.runtimes.python.load import enter
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)

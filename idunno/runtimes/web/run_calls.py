@@ -1,7 +1,7 @@
 """Takes an app where its script would open a socket.
 
 All before that point is the framework's own code, and the call returns only when the app stops.
-models/starts/python_code.py finds the same calls in a project's text.
+planner/starts/python_code.py finds the same calls in a project's text.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ def weights(tmp_path, monkeypatch):
     conversion = Conversion("tool:convert", ["tool"], ["weights.txt", f"wheels/{tool.name}"], "translating it")
     entry = made_file(ENTRY, json.dumps({"entry": "model.py", "api": "", "settings": {"factor": 2}}).encode())
     monkeypatch.setattr(
-        "idunno.models.projects.find.find_project",
+        "idunno.planner.projects.find.find_project",
         lambda *_: FoundModel("python", [*files_in(tmp_path), entry], conversion=conversion),
     )
     return lambda text: write(tmp_path, {"weights.txt": text, "labels.txt": ""})

@@ -19,7 +19,7 @@ from idunno.client.sources.provenance import Resolved
 from idunno.connectors import registry
 from idunno.connectors.s3.client import buckets, downloads, open_input, outputs
 from idunno.models.kinds.repositories import Choices
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions
 from tests.connectors import seaweed
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ from idunno.models.fetched.warm import warm_requests
 from idunno.models.hosted.downloads import FETCH, FETCH_AGAIN, MISSED, offline_variables
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
-from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.planner.runs.spec import RecordedFlags, run_spec
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from idunno.models.kinds.files import files_in
-from idunno.models.packages.choosing import packages_of
 from idunno.models.requirements import CONSTRAINT, applies, read_requirements
-from idunno.models.runs.options import ProjectOptions
+from idunno.planner.packages.choosing import packages_of
+from idunno.planner.runs.options import ProjectOptions
 
 PYPI, PRIVATE = "https://pypi.org/simple", "https://me:token@packages.example/simple"
 

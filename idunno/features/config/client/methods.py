@@ -93,7 +93,7 @@ class Configs(Base):
         >>> await cluster.set_config("digits", memory="2GB")
         >>> await cluster.set_config("digits", unset=["memory"])
         """
-        from idunno.models.runs.options import as_names
+        from idunno.planner.runs.options import as_names
 
         variables, names = checked_variables(env or {}), set(map(check_name, as_names(secrets)))
         in_file = await asyncio.to_thread(read_env_file, Path(env_file)) if env_file else {}

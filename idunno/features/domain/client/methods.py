@@ -57,7 +57,7 @@ class Domains(Base):
         from idunno.features.domain.client.files import read_ca, read_certificate
         from idunno.features.domain.client.trial import DomainTrial
         from idunno.features.domain.core import settings
-        from idunno.models.runs.options import as_names
+        from idunno.planner.runs.options import as_names
 
         tell, before = told or log.warning, await self.domain()
         networks = tuple(network for one in as_names(proxies) for network in one.replace(",", " ").split())

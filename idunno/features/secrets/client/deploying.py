@@ -18,8 +18,8 @@ from idunno.models.hosted.access import Access, checked_ports
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.variables import READ_AT_START, check_name, checked_variables
 from idunno.models.kinds import FoundModel, kind
-from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.spec import RunSpec
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.spec import RunSpec
 from idunno.wire.calls import Empty
 
 

@@ -371,7 +371,7 @@ def test_a_printed_time_can_be_typed_back() -> None:
 @pytest.mark.slow
 def test_the_client_loads_nothing_heavy() -> None:
     heavy = ("idunno.coordinator.state_machine.machine", "cryptography", "numpy")
-    heavy += ("idunno.models.kinds", "idunno.models.projects.folder", "idunno.client.declarations.cluster_file")
+    heavy += ("idunno.models.kinds", "idunno.planner.projects.folder", "idunno.client.declarations.cluster_file")
     program = f"import sys, idunno.client.api, idunno.client.connection.dial; print([m for m in {heavy!r} if m in sys.modules])"
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "[]\n"
 

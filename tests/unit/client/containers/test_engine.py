@@ -16,8 +16,8 @@ from idunno.client.containers.progress import REMINDER_S, Progress
 from idunno.client.containers.scratch import remove_abandoned, scratch_folder
 from idunno.client.deploy.waiting import explain_failure
 from idunno.models.kinds import FoundModel
-from idunno.models.runs.options import ProjectOptions
 from idunno.models.timeouts import how_to_raise
+from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
 
 

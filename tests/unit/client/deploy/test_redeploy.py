@@ -5,12 +5,12 @@ import shlex
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.builds.redeploy import kept_options, with_foreign_code
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.launch import Entry, GivenOptions, Launch
-from idunno.models.runs.options import ProjectOptions, ServingFlags
+from idunno.planner.builds.redeploy import kept_options, with_foreign_code
+from idunno.planner.runs.options import ProjectOptions, ServingFlags
 from tests.containers.engine import write_files
 
 APP = "import flask\napp = flask.Flask(__name__)\napp.get('/')(str)\n"

@@ -18,11 +18,11 @@ from idunno.models.hosted.replication import SINGLE, WorkerCounts
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.projects.find import find_project
-from idunno.models.runs.dropped import dropped_counts, dropped_flags, dropped_warning
-from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.spec import RecordedFlags, run_spec
-from idunno.models.runs.supplied import unsupplied
+from idunno.planner.projects.find import find_project
+from idunno.planner.runs.dropped import dropped_counts, dropped_flags, dropped_warning
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.spec import RecordedFlags, run_spec
+from idunno.planner.runs.supplied import unsupplied
 
 
 def spec(config=NO_CONFIG, toml=b"", access=NO_ACCESS, counts=(), runtime="web", **launch):

@@ -24,8 +24,8 @@ from idunno.models.fetched.warm import WarmRequest
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds.run_files import RunFiles
-from idunno.models.needs.downloads import Download
-from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.planner.needs.downloads import Download
+from idunno.planner.runs.spec import RecordedFlags, run_spec
 
 APP = "import flask, transformers\napp = flask.Flask('a')\ntransformers.AutoModel.from_pretrained('org/model')\n"
 

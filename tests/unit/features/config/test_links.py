@@ -8,14 +8,14 @@ from idunno.coordinator.owners import always_reserved
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
 from idunno.features.trial import cli as trial
-from idunno.models.builds.attempts import Attempt
-from idunno.models.builds.whole_command import completed
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed
 from idunno.models.hosted.link_advice import Caller, is_followed
 from idunno.models.hosted.links import links_in, links_setting
-from idunno.models.runs.options import ProjectOptions
-from idunno.models.runs.remedies import options_in
+from idunno.planner.builds.attempts import Attempt
+from idunno.planner.builds.whole_command import completed
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.remedies import options_in
 from tests.support.state_machine import ALICE, BOB, SYSTEM, World, machine_from, snapshot_of, user
 from tests.unit.features.config.support import TO_BOB, change, refused, team
 from tests.unit.features.secrets.versions import MODEL, ROOT, deploy

@@ -10,7 +10,7 @@ from idunno.features.machines.client import of_model
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.planner.runs.spec import RecordedFlags, run_spec
 
 SETTINGS = b'device = "gpu"\n'
 

@@ -24,7 +24,7 @@ from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.runs.spec import RecordedFlags, run_spec
+from idunno.planner.runs.spec import RecordedFlags, run_spec
 
 ENV = "# notes\nexport A=één # more\nB='x y'\nC=\"two\nlines\\t${A}\"\nEMPTY=\n"
 

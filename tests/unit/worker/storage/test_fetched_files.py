@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.fetched.record import PROJECT, archive_path
-from idunno.models.runs.supplied import unfetched
+from idunno.planner.runs.supplied import unfetched
 from idunno.worker.core.process_spec import Fetched, ProcessSpec
 from idunno.worker.environments import fetched_store
 from idunno.worker.hosting.model_code import Unresolvable

@@ -1,0 +1,137 @@
+# What a plan or a run has found out about a project, and what would remedy it.
+#
+# Rule 1: code decides by a finding's kind, subject and remedy. Its text is only shown.
+# Rule 2: findings cross the wire. So a kind or a gain may be one that this release does not know.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+
+
+class Kind(StrEnum):
+    """What a finding is about."""
+
+    # Declarations that are not applied.
+    BASE_IMAGE = "base image"
+    BUILD_STEP = "build step"
+    COMMAND = "command"
+    ENV_FILE = "env file"
+    SERVICE = "service"
+    SETTING = "setting"
+    SYSTEM_PACKAGES = "system packages"
+    VARIABLE = "variable"
+    VOLUME = "volume"
+    # What the project has, or lacks.
+    MISSING_FILE = "missing file"
+    OWN_SERVER = "own server"
+    UNLISTED_IMPORTS = "unlisted imports"
+    GUESS = "guess"  # from its source code
+    # What a run has shown.
+    CHANGED_FILES = "changed files"
+    DATABASE = "database"  # it is open, but may be only read
+    FAILED_LOAD = "failed load"
+    REFUSED_CALL = "refused call"  # a connection or a download
+    REFUSED_PROGRAM = "refused program"
+    OTHER = "other"
+
+
+class Gain(StrEnum):
+    """What a project gets in a container, and not in the sandbox."""
+
+    OWN_SERVER = "its own server"
+    PYTHON = "its own Python"
+    NEWER_PYTHON = "a newer Python"
+    SYSTEM_PACKAGES = "system packages"
+    ANY_PACKAGES = "packages from any source"
+    VARIABLES = "its variables"
+    COMMANDS = "its own commands"
+    FILE_SYSTEM = "its own file system"
+    PROGRAMS = "child processes"
+    WEBSOCKETS = "WebSockets"
+    VOLUME_PATH = "its volume's path"
+    LINKS = "links to other deployments"
+    IMPORTED = "the packages that it imports"
+    IMPLIED = "the packages that its code needs"
+    OWN_IMAGE = "the setup of its own Dockerfile"
+    PORTS = "its ports"
+
+
+class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The options and settings that end a finding."""
+
+    container: str = ""  # a Gain
+    fetch: bool = False
+    relax: bool = False
+    ports: tuple[int, ...] = ()
+    links: tuple[str, ...] = ()  # as `--link` takes them
+    volumes: tuple[str, ...] = ()
+    env: tuple[tuple[str, str], ...] = ()  # every user may read these values
+    secrets: tuple[str, ...] = ()
+    health_path: bool = False
+    stop_timeout_s: int = 0
+
+
+class Offer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Another deploy that a finding offers: its command, and the options that it chooses."""
+
+    command: str
+    path: str
+    web: str = ""
+    env_file: str = ""
+    relax: bool = False
+
+
+class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One fact about a project. `str` makes its sentence."""
+
+    kind: str  # a Kind
+    file: str  # "": it concerns no single one
+    text: str
+    remedy: Remedy = Remedy()
+    subject: str = ""  # the variable, path, module or service
+    public_text: str = ""  # for all users, if `text` may have a private word
+    offers: tuple[Offer, ...] = ()
+
+    def __str__(self) -> str:
+        sentence = f"{self.file}: {self.text}" if self.file else self.text
+        return "\n\n".join(filter(None, [sentence, commands_of(self.offers)]))
+
+    @property
+    def public(self) -> Finding:
+        """As a version may store it."""
+        remedy = msgspec.structs.replace(self.remedy, env=())
+        return Finding(self.kind, self.file, self.public_text or self.text, remedy, self.subject)
+
+    @classmethod
+    def plain(cls, text: str, file: str = "") -> Finding:
+        """One that no option remedies."""
+        return cls(Kind.OTHER, file, text)
+
+
+class Refusal(InvalidArgument):
+    """A project cannot be deployed in this way. `findings` has the causes."""
+
+    def __init__(self, text: str, *findings: Finding) -> None:
+        super().__init__(text)
+        self.findings = findings
+
+    @classmethod
+    def of(cls, finding: Finding) -> Refusal:
+        return cls(str(finding), finding)
+
+    @classmethod
+    def outside_container(cls, gain: Gain, text: str) -> Refusal:
+        return cls.of(Finding(Kind.OTHER, "", text, Remedy(container=gain)))
+
+
+def findings_of(error: BaseException) -> Sequence[Finding]:
+    """The causes that an error carries."""
+    return getattr(error, "findings", ())
+
+
+def commands_of(offers: Sequence[Offer]) -> str:
+    return "\n".join(offer.command for offer in offers)

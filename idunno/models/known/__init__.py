@@ -1,0 +1,1 @@
+"""What the planner, the sandbox and images must agree on. Each subject has one table."""

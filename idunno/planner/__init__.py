@@ -1,0 +1,1 @@
+"""Plans the deploy of a project, on its deployer's machine (`idunno docs internals/planner`)."""

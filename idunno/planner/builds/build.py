@@ -1,0 +1,156 @@
+"""Plans the build of a project's image. This needs no engine, and runs none of its code."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from blake3 import blake3
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.known.credentials import is_credential
+from idunno.planner.builds.context import BuildContext
+from idunno.planner.builds.here_documents import HERE_DOCUMENT, without_here_documents
+from idunno.planner.builds.own_build import OwnBuild, own_build
+from idunno.planner.builds.selection import Selection
+from idunno.planner.dockerfiles.writing import WrittenDockerfile, write_dockerfile
+from idunno.planner.projects.folder import HIDDEN
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.programs import installed_lists
+from idunno.planner.starts.recipes import Recipe, of_dockerfile
+from idunno.planner.starts.shell import lines_of
+
+LARGE_BYTES: Final = 50_000_000
+_COPIES_ALL: Final = re.compile(r"(?im)^(?:COPY|ADD) (?:--ch\S+ )*\./? .*")
+_NEEDS_REPOSITORY: Final = {
+    ".git": r"(?i)not a git repo|setuptools.scm was unable|InvalidGitRepository|\s\.git\b",
+    ".dvc": r"(?i)not inside of a DVC repo",
+}
+
+WhyPrivate: TypeAlias = Callable[[str, Path], str]
+"""Takes a file's name and path, and returns why this deploy must leave it out, or ""."""
+
+
+@dataclass(frozen=True, slots=True)
+class Build:
+    """All that the engine gets."""
+
+    project: OwnBuild
+    text: str  # of the Dockerfile
+    context: BuildContext
+    warnings: list[str]  # for the deployer only
+    written: WrittenDockerfile | None = field(repr=False)  # None: the Dockerfile is the project's own
+
+    @property
+    def recipe(self) -> Recipe:
+        """What the Dockerfile says, without what its base adds."""
+        return of_dockerfile(self.project.dockerfile or "Dockerfile", self.text, self.project.service)
+
+    def notes(self) -> Iterator[str]:
+        project = self.project
+        if self.written is not None:
+            yield from self.written.notes
+        else:
+            service = f", as {project.service.source} says" if project.service else ""
+            yield f"the image is built by {project.folder.root / project.dockerfile} from {self.context.root}/{service}"
+            if large := self._resent_with_code():
+                yield f"`COPY .` makes every change of code send {large} again: see `idunno docs containers`"
+        for name in self.context.emptied:
+            yield f"the Dockerfile names {name}, and gets an empty file in its place"
+
+    def _resent_with_code(self) -> str:
+        """What is large, and in or after the layer of the whole project; "" if nothing is."""
+        _, *after = _COPIES_ALL.split("\n".join(lines_of(self.text)), maxsplit=1)
+        if not after:
+            return ""
+        if any(map(installed_lists, of_dockerfile("", after[0]).build_steps)):
+            return "its packages"
+        return some_of([name for name, size in self.context.sizes().items() if size >= LARGE_BYTES])
+
+    def missed_in(self, failure: str) -> Iterator[str]:
+        """Warnings on what the build has lacked, if that may have failed it."""
+        rest = [line for line in lines_of(without_here_documents(self.text)) if '["/bin/sh"' not in line]
+        if any(map(HERE_DOCUMENT.search, rest)):
+            yield "the Dockerfile has a here-document that needs Docker's BuildKit, or a newer Podman than 4.3"
+        if path := self.project.outer_dockerfile():
+            yield f"the Dockerfile names files of a folder above: to build from there, deploy the path {path}"
+        for name, sign in _NEEDS_REPOSITORY.items():
+            if self.context.left_out.get(f"{name}/") == HIDDEN and re.search(sign, failure):
+                yield f"{name}/ is left out: if the build needs it, add `!{name}/` to {IGNORE}"
+
+    def masked(self, output: str) -> str:
+        """The engine's output without the credentials of the user's package index."""
+        for secret in self.written.hidden if self.written else ():
+            output = output.replace(secret, "***")
+        return output
+
+    @property
+    def service(self) -> Recipe:
+        """What declares how its container runs; an empty one if nothing does."""
+        return self.written.serving.recipe if self.written else self.project.service or Recipe("", "service")
+
+    def digest(self) -> str:
+        """The same for the same sources, whatever their bases are now. Raises OSError."""
+        service = self.project.service or Recipe("", "service")
+        choices = service.build_target, service.build_arguments, service.entrypoint, service.command
+        text = self.written.portable_text if self.written else self.text
+        settings = self.service.run_settings.items()  # the context may lack their file
+        return blake3(ascii((text, choices, self.context.digest(), *settings)).encode()).hexdigest(16)
+
+    def prepare(self, scratch: Path) -> list[str]:
+        """Fill a private folder, and return the arguments of `build`. Raises OSError."""
+        dockerfile, context = scratch / "Dockerfile", scratch / "context"
+        dockerfile.write_bytes(without_here_documents(self.text).encode())
+        self.context.copy_to(context)
+        words = ["--file", str(dockerfile)]
+        if (service := self.project.service) is not None:
+            words += [f"--build-arg={name}={value}" for name, value in service.build_arguments.items()]
+            if service.build_target:
+                words.append(f"--target={service.build_target}")
+        if self.written is not None:
+            for number, (name, value) in enumerate(self.written.secrets.items()):
+                secret = scratch / f"secret-{number}"
+                secret.write_bytes(value)
+                words.append(f"--secret=id={name},src={secret}")
+        return [*words, str(context)]
+
+
+def plan_build(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> Build:
+    """`path`: a folder, or a Dockerfile. Raises InvalidArgument, OSError."""
+    project = own_build(path, options)
+    if project.dockerfile:
+        how = f"change that file, or name it in {IGNORE} to have idunno write one"
+        refuse_writing_options(options, f"a project with its own {project.dockerfile}", how)
+    text = project.folder.text(project.dockerfile) if project.dockerfile else ""
+    selection = Selection(project.folder, project.directory, project.dockerfile, text)
+    context = selection.context
+    for name in context.files():
+        if why := why_private(name, context.root / name):
+            context.withhold(name, why)
+    selection.empty_named_env_files()
+    written = None if project.dockerfile else write_dockerfile(path, options, context.sizes())
+    warnings = [*selection.warnings(), *_exposed_arguments(project)]
+    return Build(project, written.text if written else text, context, warnings, written)
+
+
+def _exposed_arguments(project: OwnBuild) -> Iterator[str]:
+    arguments = project.service.build_arguments if project.service else {}
+    if names := [name for name, value in arguments.items() if value and is_credential(name, value)]:
+        yield (
+            f"the image's history can keep the build argument {some_of(names)}, which may hold credentials: build "
+            "it yourself with a secret mount, and deploy it as image:NAME"
+        )
+
+
+def refuse_writing_options(options: ProjectOptions, what: str, how: str) -> None:
+    """Raises InvalidArgument for an option of the Dockerfile that idunno writes."""
+    if options.web:
+        raise InvalidArgument(f"--web does not apply to {what}: omit it, or start another app with `--command`")
+    for flag, *_ in options.flags():
+        if flag in ("--python", "--apt", "--requirements", "--group", "--extra"):
+            raise InvalidArgument(f"{flag} does not apply to {what}: {how}")

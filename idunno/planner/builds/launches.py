@@ -1,0 +1,169 @@
+"""How a container starts, and what of its image and project idunno does not apply."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from typing import Final
+
+from idunno.base.text import one_line
+from idunno.models.hosted.variables import expanded
+from idunno.models.images.config import RunConfig
+from idunno.planner.builds.build import Build
+from idunno.planner.projects.commands import commands_of, file_of
+from idunno.planner.projects.differences import DIFFERENCES_MAX
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts import servers
+from idunno.planner.starts.recipes import Recipe
+from idunno.planner.starts.run_settings import RunSettings
+from idunno.planner.starts.shell import Words, assignments, lines_of
+from idunno.planner.starts.steps import Shell, Step
+from idunno.planner.starts.volumes import unmounted
+
+_NEEDS_SHELL: Final = re.compile(r"[$`|&;<>*?~#\n]|^\s*(\w+=|\(|exec\s)")
+_KEEPS_SESSIONS: Final = ("streamlit", "gradio")
+_IMPORTS_GRADIO: Final = re.compile(r"(?m)^\s*(import ([\w. ]+, *)*|from )gradio\b")
+_STARTS_STREAMLIT: Final = re.compile(r"\bstreamlit run\b")
+
+
+class ContainerStart:
+    """The start of an image with a deploy's options. `build`: None if it is not built here."""
+
+    def __init__(self, config: RunConfig, build: Build | None, options: ProjectOptions) -> None:
+        self._config, self._build, self._options = config, build, options
+        self._service = build.project.service if build else None
+        self.settings = RunSettings(build.service if build else Recipe("", "service"))
+        self.variables = assignments(config.env or [])
+        self.replacement = self._replacement()  # of ENTRYPOINT and CMD
+        self.command = self.replacement or (*(config.entrypoint or ()), *(config.cmd or ()))
+        self._recipe = replace(
+            build.recipe if build else Recipe("the image", "image"),
+            entrypoint=(),
+            command=self.command,
+            env=self.variables,
+            workdir=config.working_dir or "/",
+        )
+        self._commands = list(commands_of(build.project.folder, self._recipe, options.variables)) if build else []
+
+    def workers(self) -> int:
+        """As in Launch."""
+        if self.session_framework():
+            return 1
+        if self._build is not None and self._build.written is not None:
+            return self._build.written.workers
+        if self._commands:  # these also know the project's gunicorn.conf.py
+            return self._commands[0].server.workers
+        variables = self.variables | self._options.variables
+        for step in reversed(self._steps()):
+            if (server := servers.invocation(step.source, step.words)) is not None:
+                defaults = servers.default_options(step.source, server.program, variables)
+                if server.program == "gunicorn":
+                    defaults += servers.gunicorn_arguments(step.source, variables)
+                return replace(server, options=(*defaults, *server.options)).workers
+            if count := re.search(r" --workers[ =]([0-9]{1,6})\b", " ".join(step.words)):  # such as MLflow's
+                return int(count[1])
+        return 0
+
+    def session_framework(self) -> str:
+        """The name of a framework that keeps its users' sessions in one process, or ""."""
+        programs = {posixpath.basename(word) for step in self._steps() for word in step.words[:3]}
+        if any(_STARTS_STREAMLIT.search(" ".join(step.words)) for step in self._steps()):  # behind any launcher
+            return "Streamlit"
+        is_written = self._build is not None and self._build.written is not None
+        own = () if is_written else self.variables  # ours are set for any package that is installed
+        for name in _KEEPS_SESSIONS:
+            if name in programs or any(one.startswith(f"{name.upper()}_SERVER_") for one in own):
+                return name.title()
+        return "Gradio" if any(_IMPORTS_GRADIO.search(text) for _, text in self._modules()) else ""
+
+    def differences(self, supplied: Collection[str]) -> list[str]:
+        """One line each. Every user can read them, so they have no values. `supplied`: the names of
+        the version's variables."""
+        found = [*self._of_image(), *self._of_service(supplied), *self.settings.differences()]
+        if self._build is not None:
+            found += self._build.project.warnings
+        if self._build is not None and self._build.written is not None:
+            found += self._build.written.warnings
+        found = list(dict.fromkeys(map(one_line, found)))
+        if (more := len(found) - DIFFERENCES_MAX) > 0:
+            found[DIFFERENCES_MAX:] = [f"{more:,} more declarations of the project are not applied"]
+        return found
+
+    def _replacement(self) -> Words:
+        if self._build is not None and self._build.written is not None:  # its CMD has `--command`
+            return ()
+        if command := self._options.command:  # an image may have no shell
+            return ("/bin/sh", "-c", command) if _NEEDS_SHELL.search(command) else tuple(shlex.split(command))
+        service = self._service
+        if service is None or not (service.entrypoint or service.command):
+            return ()
+        words = (*service.entrypoint, *service.command)
+        if not any(re.fullmatch(r"(.*/)?(ba)?sh", word) for word in words):  # a shell expands them itself
+            words = tuple(expanded(word, self._options.env) for word in words)
+        return words if service.entrypoint else (*(self._config.entrypoint or ()), *words)
+
+    def _steps(self) -> list[Step]:
+        shell = Shell(self.variables | self._options.variables, self._script)
+        return list(shell.steps(self._recipe.source, self.command))
+
+    def _script(self, path: str) -> tuple[str, str] | None:
+        if self._build is None or not path.endswith(".sh"):
+            return None
+        folder = self._build.project.folder
+        name = file_of(folder, self._recipe, path)
+        return (name, folder.text(name)) if name else None
+
+    def _modules(self) -> Iterator[tuple[str, str]]:
+        """The name and text of each module that the server imports."""
+        if self._build is None:
+            return
+        folder = self._build.project.folder
+        scripts = [word for step in self._steps() for word in step.words if word.endswith(".py")]
+        files = [self._commands[0].file] if self._commands else [file_of(folder, self._recipe, one) for one in scripts]
+        for file in filter(None, files):
+            modules, _ = folder.imported(file)
+            yield from ((name, folder.text(name)) for name in modules)
+
+    def _of_image(self) -> Iterator[str]:
+        source, check = self._recipe.source, self._config.healthcheck or {}
+        for volume in self._config.volumes or ():
+            yield self._unmounted(source, volume)
+        if check.get("Test") not in (None, [], ["NONE"]):
+            yield f"{source}: HEALTHCHECK is not run: set a health path with `idunno config NAME --health PATH`"
+
+    def _unmounted(self, source: str, volume: str) -> str:
+        files = self._build.project.folder.files if self._build else ()
+        return unmounted(source, volume, self._config.working_dir or "/", files, in_container=True)
+
+    def _of_service(self, supplied: Collection[str]) -> Iterator[str]:
+        if (service := self._service) is None:
+            return
+        source = service.source
+        for name, value in service.env.items():
+            if name not in supplied and self.variables.get(name) != value:
+                yield f"{source}: the variable {name} is not set: if the app needs it, add `--env` or `--secret`"
+        for file in () if self._options.env_file else service.env_files:
+            yield f"{source}: the variables in {file} are not set: add `--env-file`"
+        if service.workdir not in ("/", self._recipe.workdir):
+            yield f"{source}: the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
+        yield from (self._unmounted(source, volume) for volume in service.volumes)
+        yield from (f"{source}: the service {name} is not started" for name in service.companions)
+
+
+def expected_config(build: Build | None) -> RunConfig:
+    """What a dry run knows of the image."""
+    if build is None:
+        return RunConfig()
+    recipe = build.recipe
+    has_check = any(re.match(r"(?i)HEALTHCHECK\s+(?!NONE)\S", line) for line in lines_of(build.text))
+    return RunConfig(
+        entrypoint=list(recipe.entrypoint),
+        cmd=list(recipe.command),
+        env=[f"{name}={value}" for name, value in recipe.env.items()],
+        volumes=dict.fromkeys(recipe.volumes),
+        working_dir=recipe.workdir,
+        healthcheck={"Test": ["CMD"]} if has_check else None,
+    )

@@ -1,0 +1,169 @@
+"""Finds a project's own Dockerfile, and how its owner builds it."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import without_login
+from idunno.base.text import some_of
+from idunno.models.hosted.variables import expanded
+from idunno.planner.packages.choosing import LISTS
+from idunno.planner.projects.commands import recipes_in
+from idunno.planner.projects.folder import Folder, joined, parents
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.recipes import Recipe, of_dockerfile
+from idunno.planner.starts.services import recipes_in as services_in
+
+SHOWN_MAX: Final = 8
+_USUAL_NAMES: Final[tuple[str, ...]] = ("Containerfile", "Dockerfile", "dockerfile")
+_TOOLING_FOLDER: Final = re.compile(r"(?i)\.?(docker(files)?|containers?|deploy(ments?)?|build|ci|infra|ops)")
+_MAIN_COMPOSE: Final = re.compile(r"(.*/)?(docker-)?compose\.ya?ml")
+
+
+@dataclass(frozen=True, slots=True)
+class OwnBuild:
+    """How a project is built. Names are relative to its folder."""
+
+    folder: Folder
+    dockerfile: str = ""  # "": it has none
+    directory: str = ""  # of the build context
+    service: Recipe | None = None  # the one that builds it, in Compose or the like
+    warnings: tuple[str, ...] = ()
+
+    def outer_dockerfile(self) -> str:
+        """The Dockerfile's path, if it names files that only a folder above has; else "". A deploy
+        of that path builds from there."""
+        if not self.dockerfile or self.service is not None:
+            return ""
+        path = self.folder.root / self.dockerfile
+        recipe = of_dockerfile(self.dockerfile, self.folder.text(self.dockerfile))
+        here, above = (_fit(place, recipe)[0] for place in (self.folder.root / self.directory, _project_of(path)))
+        return str(path) if above > here else ""
+
+
+def own_build(path: Path, options: ProjectOptions) -> OwnBuild:
+    """`path`: a folder, or a Dockerfile. Raises InvalidArgument, OSError."""
+    folder = Folder(path if path.is_dir() else _project_of(path))
+    recipes = recipes_in(folder)
+    if not path.is_dir():
+        return _build_of(folder, Path(os.path.relpath(path, folder.root)).as_posix(), recipes)
+    builds = [_build_of(folder, name, recipes) for name in _candidates(folder, recipes)]
+    if not builds:
+        return OwnBuild(folder)
+    if any(name in folder.files for name in LISTS):  # the app is here, and not in nginx/
+        if all(build.directory for build in builds):
+            names = some_of([build.dockerfile for build in builds])
+            return OwnBuild(folder, warnings=(f"{names} is for a subfolder, and not used: to build it, give its path",))
+        builds = [build for build in builds if not build.directory]
+    if len(builds) > 1:
+        paths = [os.path.join(options.path, build.dockerfile) for build in builds[:SHOWN_MAX]]
+        commands = "\n".join(replace(options, path=one).deploy_command() for one in paths)
+        raise InvalidArgument(f"{options.path} has {len(builds)} Dockerfiles: choose one\n\n{commands}")
+    return builds[0]
+
+
+def _candidates(folder: Folder, recipes: list[Recipe]) -> list[str]:
+    usual = [name for name in _USUAL_NAMES if name in folder.files]
+    of_services = [one.dockerfile for one in recipes if _is_inside(folder, one.dockerfile)]
+    if usual:
+        return ([name for name in usual if name in of_services] or usual)[:1]
+    return list(dict.fromkeys(of_services)) or [one.source for one in recipes if one.kind == "image"]
+
+
+def _is_inside(folder: Folder, dockerfile: str) -> bool:
+    """A service may name one in a hidden folder."""
+    if dockerfile.startswith(("/", "../")) or folder.ignore.ignores(dockerfile):
+        return False
+    return os.path.isfile(folder.root / dockerfile)
+
+
+def _build_of(folder: Folder, dockerfile: str, recipes: list[Recipe]) -> OwnBuild:
+    services = [one for one in recipes if one.dockerfile == dockerfile]
+    services = [one for one in services if _MAIN_COMPOSE.fullmatch(one.source)] or services
+    services = [one for one in services if one.has_ports] or services
+    warnings = [
+        f"{one.source}: it is not applied, because it cannot be read ({one.error})" for one in recipes if one.error
+    ]
+    contexts = {one.build_context for one in services}
+    if len(contexts) == 1 and services[0].build_context is not None:
+        directory = joined(services[0].build_context)
+    else:
+        directory = _likely_context(folder, dockerfile)
+    if directory.startswith(("/", "..")):
+        raise InvalidArgument(f"{services[0].source} builds from {directory}, outside the project: deploy that folder")
+    if any(_choices(one) != _choices(services[0]) for one in services):
+        warnings.append(
+            f"{services[0].source}: {len(services)} services use {dockerfile} in different ways, so none of them is "
+            "applied: `--command` sets the server's command"
+        )
+        services = []
+    if not services:
+        return OwnBuild(folder, dockerfile, directory, warnings=tuple(warnings))
+    others = {one.source for one in recipes if one.name and one.name == services[0].name} - {services[0].source}
+    warnings += [f"{source}: it is not applied, only {services[0].source}" for source in sorted(others)]
+    service, unset = _with_arguments(services[0])
+    warnings += [f"{service.source}: the build argument {name} has no value in your environment" for name in unset]
+    return OwnBuild(folder, dockerfile, directory, service, tuple(warnings))
+
+
+def _choices(service: Recipe) -> tuple[object, ...]:
+    return service.build_target, service.build_arguments, service.entrypoint, service.command
+
+
+def _with_arguments(service: Recipe) -> tuple[Recipe, list[str]]:
+    """The service with the build arguments that Compose takes from the user's environment, and the
+    names of those that stay unset."""
+    arguments, unset = {}, []
+    variables = without_login()
+    known = dict.fromkeys(variables, "")
+    for name, written in service.build_arguments.items():
+        pieces = (written or f"${{{name}}}").split("$$")
+        if any("$" in expanded(piece, known) for piece in pieces):
+            unset.append(name)
+        else:
+            arguments[name] = "$".join(expanded(piece, variables) for piece in pieces)
+    return replace(service, build_arguments=arguments, build_target=expanded(service.build_target, variables)), unset
+
+
+def _likely_context(folder: Folder, dockerfile: str) -> str:
+    recipe = of_dockerfile(dockerfile, folder.text(dockerfile))
+    return max(parents(dockerfile), key=lambda name: _fit(folder.root / name, recipe))
+
+
+def _fit(directory: Path, recipe: Recipe) -> tuple[int, bool]:
+    """How well a folder suits as the context: by the files that the Dockerfile names."""
+    named = {origin.lstrip("/") for origin, _ in recipe.copies}
+    named |= {
+        word
+        for words in (*recipe.build_steps, recipe.command)
+        for word in words
+        if re.fullmatch(r"\w[\w/-]*\.\w+", word)
+    }
+    found = sum(any(glob.iglob(name, root_dir=directory)) for name in named)
+    return found, not _TOOLING_FOLDER.fullmatch(directory.resolve().name)
+
+
+def _project_of(dockerfile: Path) -> Path:
+    """The folder with the Compose file that names it, or else its likely context."""
+    places = _possible_projects(dockerfile)
+    for place in places:
+        name = Path(os.path.relpath(dockerfile, place)).as_posix()
+        for file in filter(Path.is_file, place.glob("*compose*.y*ml")):
+            if any(one.dockerfile == name for one in services_in(file.name, file.read_text(errors="replace"))):
+                return place
+    recipe = of_dockerfile(dockerfile.name, dockerfile.read_text(errors="replace"))
+    return max(places, key=lambda place: _fit(place, recipe))
+
+
+def _possible_projects(dockerfile: Path) -> list[Path]:
+    """The folders above it, up to the current one or its repository's, and else only one more."""
+    above = list(Path(os.path.abspath(dockerfile)).parents)
+    tops = [at for at, place in enumerate(above) if place == Path.cwd() or os.path.exists(place / ".git")]
+    places = above[: tops[0] + 1] if tops else above[:2]
+    return places if dockerfile.is_absolute() else [Path(os.path.relpath(place)) for place in places]

@@ -1,0 +1,115 @@
+"""What a container version is made of, as far as that is known without an engine."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models import model_toml
+from idunno.models.kinds.files import toml_files
+from idunno.models.kinds.interface import ModelFile
+from idunno.models.kinds.launch import Launch
+from idunno.models.kinds.run_files import RunFiles
+from idunno.planner.builds.build import Build, WhyPrivate, plan_build, refuse_writing_options
+from idunno.planner.builds.places import EXPORTED_IMAGE, IMAGE, archive_in, is_dockerfile, is_export, is_image
+from idunno.planner.builds.suggestions import for_container
+from idunno.planner.projects.saved_models import unserved_script
+from idunno.planner.runs.options import ProjectOptions
+
+COMMAND_CHARS_MAX: Final = 8000
+_REFERENCE: Final = re.compile(
+    r"([A-Za-z0-9][A-Za-z0-9.-]*(:\d+)?/)?[a-z0-9][a-z0-9._/-]{0,255}(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64})?",
+    re.ASCII,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerPlan:
+    """It has one of `build`, `reference` and `archive`."""
+
+    options: ProjectOptions
+    files: list[ModelFile] = field(default_factory=list)  # model.toml, and what that names
+    build: Build | None = None
+    reference: str = ""
+    archive: Path | None = None
+    exported: Launch | None = None  # of the version that `export` has written with the archive
+
+
+def plan_container(path: str | Path, options: ProjectOptions, why_private: WhyPrivate) -> ContainerPlan:
+    """Raises InvalidArgument, OSError."""
+    _check_options(options)
+    plan = _of_image(str(path), options) if is_image(path) else _of_path(Path(path), options, why_private)
+    if plan.build is None:
+        refuse_writing_options(options, "an image that is already built", "omit it")
+    for file in plan.files:
+        if file.path is not None and (why := why_private(file.name, file.path)):
+            raise InvalidArgument(
+                f"model.toml names {file.name}, so every user could read it, but it is private ({why}): use another file"
+            )
+    return plan
+
+
+def _check_options(options: ProjectOptions) -> None:
+    if options.relax:
+        raise InvalidArgument("--relax does not apply to a container, whose own installer takes any pin: omit it")
+    if type(options.port) is not int or not 0 <= options.port < 65536:
+        raise InvalidArgument(f"--port is {options.port!r}: give the server's TCP port, from 1 to 65535")
+    command = options.command
+    if not isinstance(command, str) or command.isspace() or "\0" in command or len(command) > COMMAND_CHARS_MAX:
+        raise InvalidArgument(
+            f"--command is no command line: give one text of at most {COMMAND_CHARS_MAX:,} characters"
+        )
+    try:
+        shlex.split(command)
+    except ValueError as error:
+        raise InvalidArgument(f"--command cannot be read ({error}): write it as for a shell") from None
+
+
+def _of_image(source: str, options: ProjectOptions) -> ContainerPlan:
+    if (archive := archive_in(source)) is not None:
+        if archive.is_dir():
+            raise InvalidArgument(
+                f"{archive} is a folder: give an archive of `podman save`, or build it with --container"
+            )
+        archive.stat()
+        return ContainerPlan(options, toml_files(archive.with_suffix(".toml")), archive=archive)
+    reference = source.removeprefix(IMAGE)
+    if not _REFERENCE.fullmatch(reference):  # it is not quoted, since it may have a password
+        raise InvalidArgument("that is not the name of an image: write image:REGISTRY/NAME:TAG, or image:./FILE.tar")
+    return ContainerPlan(options, reference=reference)
+
+
+def _of_path(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> ContainerPlan:
+    path.stat()  # first, so that a missing file is reported as missing
+    if is_export(path):
+        return _of_export(path, options)
+    if not path.is_dir() and not is_dockerfile(path):
+        raise _not_a_project(path, options)
+    build = plan_build(path, options, why_private)
+    files = toml_files(build.context.root / model_toml.NAME) or toml_files(build.project.folder.root / model_toml.NAME)
+    return ContainerPlan(options, files, build)
+
+
+def _of_export(folder: Path, options: ProjectOptions) -> ContainerPlan:
+    launch = RunFiles.in_folder(folder).launch
+    options = replace(options, route=options.route or launch.route, env={**launch.env, **options.env})
+    files = toml_files(folder / model_toml.NAME)
+    return ContainerPlan(options, files, archive=folder / EXPORTED_IMAGE, exported=launch)
+
+
+def _not_a_project(file: Path, options: ProjectOptions) -> InvalidArgument:
+    if archive_in(IMAGE + file.name) is not None:
+        how, options = "deploy a saved image as", replace(options, path=f"{IMAGE}{file}")
+    elif file.suffix == ".py":
+        how, options = "deploy its project", replace(options, path=str(file.parent))
+        if unserved_script(file) and not options.command:  # an API beside it would be served instead
+            options = for_container(replace(options, web=file.name))
+    else:
+        how, options = "deploy a model file without one", replace(options, container=False)
+    return InvalidArgument(
+        f"a container is built from a folder or a Dockerfile, and {file} is neither: {how}\n\n{options.deploy_command()}"
+    )

@@ -1,0 +1,133 @@
+"""Makes the files of a container version from its plan and its image."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.hosted.containers import CONTAINERS_SINCE, Container, own_architecture
+from idunno.models.hosted.web import WEB
+from idunno.models.images.archive import SavedImage
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.files import made_file
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.launch import Launch, Start
+from idunno.models.kinds.run_files import RunFiles
+from idunno.models.known.credentials import redacted
+from idunno.planner.builds.build import Build
+from idunno.planner.builds.launches import ContainerStart, expected_config
+from idunno.planner.builds.plans import ContainerPlan
+from idunno.planner.builds.selection import ENV_FILE, TEMPLATE
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.supplied import names_in
+
+
+def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint: str = "") -> FoundModel:
+    """`image`: None in a dry run. `fingerprint`: as in Container. Raises InvalidArgument."""
+    build, options = plan.build, plan.options
+    config = image.config if image else expected_config(build)
+    start = ContainerStart(config, build, options)
+    settings = (plan.exported.container if plan.exported else None) or start.settings
+    container = Container(
+        image=image.id if image else "",
+        architecture=image.architecture if image else own_architecture(),
+        command=start.replacement,
+        port=options.port,
+        exposed=tuple(sorted(filter(None, map(_tcp_port, config.exposed_ports or ())))),
+        port_variable=_tcp_port(start.variables.get("PORT", "")),
+        framework=start.session_framework(),
+        has_hub_cache=image is not None and image.has_hub_cache,
+        flags=recorded_flags(plan),
+        fingerprint=fingerprint,
+        stop_grace_s=settings.stop_grace_s,
+        stop_signal=settings.stop_signal,
+        has_init=settings.has_init,
+        shm_bytes=settings.shm_bytes,
+    )
+    workers, differences = start.workers(), tuple(start.differences(_supplied(plan)))
+    if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says
+        container = replace(container, port=container.port or old.container.port)
+        if not options.command:
+            container = replace(container, command=old.container.command, framework=old.container.framework)
+            workers, differences = old.workers, (old.start or Start()).differences
+    if image is not None and not (start.command or container.command):
+        raise InvalidArgument(
+            "the image has no CMD or ENTRYPOINT: add `--command`, with the line that starts its server"
+        )
+
+    launch = Launch(
+        route=options.route,
+        env=dict(options.env),
+        workers=workers,
+        start=Start(differences=differences),
+        container=container,
+    )
+    entry = {"entry": "", "api": "", "runtime": WEB, "launch": msgspec.to_builtins(launch, order="sorted")}
+    env_file = _unused_env_file(build, options) if build else None
+    framework = container.framework
+    return FoundModel(
+        WEB,
+        [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],
+        [f"{framework} keeps its sessions in one process, so its command counts as one worker"] if framework else [],
+        machine_version=CONTAINERS_SINCE,
+        warnings=[*_warnings(plan, container, env_file), *differences],
+        unused_env_file=env_file,
+        image=image,
+    )
+
+
+def recorded_flags(plan: ContainerPlan) -> tuple[tuple[str, str], ...]:
+    """As in Container. An exported version keeps those that are not given again."""
+    given = plan.options.container_flags()
+    old = plan.exported.container if plan.exported else None
+    names = {flag for flag, _ in given}
+    kept = [one for one in old.flags if one[0] not in names] if old else []
+    return (*kept, *given)
+
+
+def _tcp_port(text: str) -> int:
+    """0 if it is none."""
+    found = re.fullmatch(r"([0-9]{1,5})(/tcp)?", text)
+    return int(found[1]) if found and int(found[1]) < 65536 else 0
+
+
+def _supplied(plan: ContainerPlan) -> set[str]:
+    """The version's own variables. The name's settings hide a difference only where it is shown."""
+    options = plan.options
+    in_file = names_in(options.env_file) if options.env_file and options.env_file.is_file() else set()
+    return {*RunFiles.among(plan.files).toml.env, *options.env, *options.access.secret_names, *in_file}
+
+
+def _warnings(plan: ContainerPlan, container: Container, env_file: Path | None) -> Iterator[str]:
+    if env_file is not None:
+        file = shlex.quote(str(env_file))
+        yield f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
+    command = plan.options.command or " ".join(container.command)
+    if redacted(command).count("***") > len(re.findall(r"\$\{?\w", command)):  # a variable is no value
+        yield "every user can read the container's command, which may hold credentials: use `--secret`"
+    if plan.build is not None:
+        yield from plan.build.warnings
+
+
+def _unused_env_file(build: Build, options: ProjectOptions) -> Path | None:
+    """The likeliest one that is withheld, and whose variables nothing else supplies."""
+    if options.env_file:
+        return None
+    supplied = {*options.variables, *options.config.secrets, *options.access.secrets}
+    names = [name for name, why in build.context.left_out.items() if why != IGNORE and ENV_FILE.fullmatch(name)]
+    for name in sorted(names, key=lambda one: (one != ".env", "prod" not in one)):
+        path = build.context.root / name
+        with suppress(OSError):
+            if os.path.isfile(path) and not TEMPLATE.fullmatch(path.name) and not names_in(path) <= supplied:
+                return path
+    return None

@@ -1,0 +1,199 @@
+"""The calls that a project's code makes to libraries. Nothing is run."""
+
+from __future__ import annotations
+
+import ast
+import posixpath
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.code_paths import UNKNOWN
+from idunno.planner.needs import config_files
+from idunno.planner.needs.values import AppValues, argument_of
+from idunno.planner.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
+from idunno.planner.starts.python_code import is_main_test
+
+BY_FILE: Final = "<project>"
+"""Stands for the project's folder in a path that begins with `__file__`."""
+_AT_START: Final = re.compile(r"startup|before_first_request|cli\.command")
+"""The decorators of functions that no request runs."""
+
+
+class Origin(NamedTuple):
+    """What an imported name stands for."""
+
+    name: str  # with its package
+    statement: str  # which imports it
+
+
+class Call(NamedTuple):
+    """A call in a module."""
+
+    file: str
+    node: ast.Call
+    name: str  # with its package, if it is imported
+
+    def argument(self, position: int | None, *keywords: str) -> ast.expr | None:
+        return argument_of(self.node, position, *keywords)
+
+
+class Code:
+    """The modules that an app runs. `files`: all the project's. `scripts`: the modules that run as
+    `__main__`. `variables`: those that its deployer has set."""
+
+    def __init__(
+        self,
+        trees: Mapping[str, ast.Module],
+        files: Mapping[str, Path],
+        scripts: Collection[str],
+        variables: Mapping[str, str],
+    ) -> None:
+        self.trees = {name: _as_run(tree, is_main=name in scripts) for name, tree in trees.items()}
+        self.files, self._variables = files, variables
+        self.origins = {name: dict(_origins(tree)) for name, tree in self.trees.items()}
+
+    @classmethod
+    def in_folder(cls, folder: Folder, modules: Sequence[str], variables: Mapping[str, str]) -> Code:
+        """`modules` begins with the app's. Without them, all but the tests count."""
+        every = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
+        trees = {name: folder.any_tree(name) for name in modules or every}
+        return cls(trees, folder.files, modules[:1] or every, variables)
+
+    @classmethod
+    def of_version(cls, found: FoundModel, variables: Mapping[str, str]) -> Code:
+        """For the sandbox. Raises OSError."""
+        trees, left = {}, PARSED_BYTES_MAX
+        for file in found.files:
+            is_run = file.name in found.modules if found.modules else not TESTS.search(file.name)
+            if file.path and file.name.endswith(".py") and is_run and file.size <= left:
+                left -= file.size
+                with suppress(SyntaxError, ValueError, RecursionError):  # its load reports that
+                    trees[file.name] = ast.parse(file.path.read_bytes())
+        start = found.run_files.launch.start
+        files = {file.name: file.path for file in found.files if file.path}
+        return cls(trees, files, [start.script] if start else [], variables)
+
+    def calls(self, pattern: str) -> list[Call]:
+        """Those whose whole name matches."""
+        matches = re.compile(pattern).fullmatch
+        return [call for call in self._calls if matches(call.name)]
+
+    def later_calls(self, pattern: str) -> list[Call]:
+        """Those that a request may make."""
+        return [call for call in self.calls(pattern) if call.node not in self._at_start]
+
+    def importers(self, package: str) -> list[str]:
+        """The modules that import a package, or a part of it."""
+        return [
+            file
+            for file, origins in self.origins.items()
+            if any(f"{one.name}.".startswith(f"{package}.") for one in origins.values())
+        ]
+
+    def patterns(self, node: ast.expr | None) -> list[str]:
+        """The strings that an expression may be, with "*" for each unknown part."""
+        return [] if node is None else self._paths.values(node)
+
+    def strings(self, node: ast.expr | None) -> list[str]:
+        """Those that are wholly known."""
+        return [one for one in self.patterns(node) if one and UNKNOWN not in one]
+
+    def has(self, path: str, module: str) -> bool:
+        """Whether a path in this module leads to a file or folder of the project."""
+        return any(joined(place, path) in self._names for place in parents(module))
+
+    @cached_property
+    def _names(self) -> set[str]:
+        folders = set(map(posixpath.dirname, self.files))
+        return {*self.files, *folders, *(above for one in folders for above in parents(one))}
+
+    @cached_property
+    def _at_start(self) -> set[ast.AST]:
+        """The nodes that run once: outside of functions, or in those that only such nodes call.
+        Streamlit runs its whole script for each request."""
+        functions = [node for node in self.nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+        scripts = [self.trees[name] for name in self.importers("streamlit")]
+        lambdas = [node for node in self.nodes if isinstance(node, ast.Lambda)]
+        early = set(self.nodes).difference(*map(ast.walk, [*functions, *lambdas, *scripts]))
+        called = {call.node.func for call in self._calls}
+        uses = defaultdict[str, set[ast.AST]](set)
+        for node in self.nodes:
+            if isinstance(node, ast.Name | ast.Attribute):
+                uses[dotted(node).rpartition(".")[2]].add(node)
+        for function in [*reversed(functions), *functions]:  # a caller may come before or after it
+            its = uses[function.name]
+            if _is_start_hook(function) or (its and its <= called and its <= early and not function.decorator_list):
+                early.update(_run_by(function))
+        return early
+
+    @cached_property
+    def nodes(self) -> list[ast.AST]:
+        return [node for tree in self.trees.values() for node in ast.walk(tree)]
+
+    @cached_property
+    def _paths(self) -> AppValues:
+        texts = (node.value for node in self.nodes if isinstance(node, ast.Constant) and isinstance(node.value, str))
+        named = {posixpath.basename(text) for text in texts if text.endswith(config_files.SUFFIXES)}
+        paths = [path for path in self.files.values() if path.name in named][: config_files.FILES_MAX]
+        entries = [entry for path in paths for entry in config_files.entries_in(path)]
+        return AppValues({f"{BY_FILE}/{name}": tree for name, tree in self.trees.items()}, self._variables, entries)
+
+    @cached_property
+    def _calls(self) -> list[Call]:
+        found = []
+        for file, tree in self.trees.items():
+            nodes = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+            for node in sorted(nodes, key=lambda one: one.lineno):
+                first, dot, rest = dotted(node.func).partition(".")
+                origin = self.origins[file].get(first)
+                found.append(Call(file, node, f"{origin.name if origin else first}{dot}{rest}"))
+        return found
+
+
+def dotted(node: ast.expr) -> str:
+    """A name such as `a.b.c`. It begins with a dot after any other expression."""
+    if isinstance(node, ast.Attribute):
+        return f"{dotted(node.value)}.{node.attr}"
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+def _is_start_hook(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
+    decorators = " ".join(map(ast.unparse, function.decorator_list))
+    is_cached = "cache" in decorators and not function.args.args
+    return is_cached or function.name == "lifespan" or bool(_AT_START.search(decorators))
+
+
+def _run_by(node: ast.AST) -> Iterator[ast.AST]:
+    """Its nodes, without the functions that it defines, as an app's factory does."""
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
+            yield child
+            yield from _run_by(child)
+
+
+def _as_run(tree: ast.Module, *, is_main: bool) -> ast.Module:
+    body: list[ast.stmt] = []
+    for statement in tree.body:
+        if is_main_test(statement):
+            body += statement.body if is_main else statement.orelse
+        else:
+            body.append(statement)
+    return ast.Module(body, [])
+
+
+def _origins(tree: ast.Module) -> Iterator[tuple[str, Origin]]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            for one in node.names:
+                name = one.name if one.asname else one.name.partition(".")[0]
+                yield one.asname or name, Origin(name, ast.unparse(ast.Import([one])))
+        elif isinstance(node, ast.ImportFrom) and not node.level:
+            for one in node.names:
+                statement = ast.unparse(ast.ImportFrom(node.module, [one], 0))
+                yield one.asname or one.name, Origin(f"{node.module}.{one.name}", statement)

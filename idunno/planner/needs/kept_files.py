@@ -1,0 +1,170 @@
+# Finds the files in which a project keeps what its users send: databases, indexes and uploads.
+#
+# Rule 1: only a path that a function writes, and that the code reads again, counts. A volume limits
+#         an app to one process, and would keep a shipped file from changing with a deploy.
+from __future__ import annotations
+
+import ast
+import posixpath
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.hosted.changed_files import is_data
+from idunno.models.hosted.companions import has_companions
+from idunno.models.hosted.volumes import check_volume, normal_path
+from idunno.models.kinds.code_paths import UNKNOWN
+from idunno.planner.needs.code import BY_FILE, Call, Code
+from idunno.planner.projects.folder import joined
+
+PATHS_MAX: Final = 8
+_CHANGES_ROWS: Final = re.compile(r"(?is)\s*((insert|replace)( or \w+)? into|update \w+\s+set|delete from)\s")
+_FILE_URL: Final = re.compile(r"(?:sqlite|duckdb)(?:\+\w+)?:///([^?]+)")
+_ADDS_VECTORS: Final = r".*\.(add|upsert|insert|(add|from)_(documents|texts)|upload_\w+|create_table)"
+_OPENS_STORE: Final = r"chromadb\.PersistentClient|lancedb\.connect"
+_LISTS_FOLDER: Final = r"os\.(listdir|scandir|walk)|.*(send_from_directory|Directory(Loader|Reader))"
+_OF_A_VERSION: Final = re.compile(r"(\.(html|js|css|pth?|onnx|safetensors|gguf|h5|keras|joblib)|model[^/]*\.pkl)$")
+_STATE: Final = (".json", ".jsonl", ".csv")
+_BESIDE_AN_INDEX: Final = (*_STATE, ".pkl", ".pickle", ".npy", ".txt")
+
+
+class KeptPath(NamedTuple):
+    """A file, or a folder with a slash at its end, and a module that writes there."""
+
+    path: str
+    file: str
+    obstacle: str = ""  # why a volume there would harm the app
+    needs_folder: bool = False  # it is a database with files beside it
+
+
+def kept_paths(code: Code, directory: str) -> list[KeptPath]:
+    """Relative to the app's working directory, which is `directory` in the project."""
+    paths: dict[str, KeptPath] = {}
+    for written in (*_databases(code), *_vector_stores(code), *_own_files(code)):
+        if path := _volume_for(code, written.path, directory):
+            needs_folder = not path.endswith("/") and (written.needs_folder or has_companions(path))
+            paths.setdefault(path, KeptPath(path, written.file, _obstacle(code, path, directory), needs_folder))
+    folders = [path for path in paths if path.endswith("/") and not paths[path].obstacle]
+    outermost = [path for path in paths if not any(path.startswith(one) for one in folders if one != path)]
+    return [paths[path] for path in sorted(outermost)[:PATHS_MAX]]
+
+
+def _obstacle(code: Code, path: str, directory: str) -> str:
+    name = joined(directory, path)
+    if shipped := next(filter(_OF_A_VERSION.search, _files_in(code, name)), ""):
+        return f"a volume there would keep {shipped} from changing"
+    if _is_removed(code, name, directory):
+        return "the code removes that folder, which a volume does not allow"
+    try:
+        check_volume([normal_path(path)], 0)
+    except InvalidArgument:
+        return "a volume cannot have that path"
+    return ""
+
+
+def _is_removed(code: Code, name: str, directory: str) -> bool:
+    removed = (path for call in code.calls(r"shutil\.rmtree") for path in code.strings(call.argument(0)))
+    return any(_in_project(path, directory) == name for path in removed)
+
+
+def _in_project(path: str, directory: str) -> str:
+    if BY_FILE in path:
+        return joined(f".{path.rpartition(BY_FILE)[2]}")
+    return joined(directory, path)
+
+
+def _volume_for(code: Code, written: str, directory: str) -> str:
+    """The file's folder if that has nothing else of the project; "" if it needs no volume."""
+    name = _in_project(written, directory)
+    if not name or re.search(r"[*:$]|^\.\.", name) or not name.isprintable():
+        return ""
+    is_folder, parent = written.endswith("/"), posixpath.dirname(name)
+    if not is_data(f"{name}/_" if is_folder else name):
+        return ""
+    is_alone = all(f"{one}/".startswith(f"{name}/") for one in _files_in(code, parent))
+    is_too_wide = parent in ("", directory) or parent.startswith("/") or parent.endswith("~")
+    if is_alone and not is_too_wide and (not is_folder or _is_removed(code, name, directory)):
+        name, is_folder = parent, True
+    if any(one.endswith(".py") for one in _files_in(code, name)):
+        return ""
+    path = name if name.startswith("/") else posixpath.relpath(name, directory or ".")
+    return f"{path}/" if is_folder else path
+
+
+def _files_in(code: Code, folder: str) -> list[str]:
+    return [name for name in code.files if name.startswith(f"{folder}/") and "/." not in name]
+
+
+def _databases(code: Code) -> Iterator[KeptPath]:
+    statements = (one for call in code.later_calls(r".*\.(execute\w*|sql)") for one in code.patterns(call.argument(0)))
+    if not (
+        any(map(_CHANGES_ROWS.match, statements)) or code.later_calls(r"(?i).*(session|db)\.add(_all)?|.*\.to_sql")
+    ):
+        return
+    for call in code.calls(r"(sqlite3|aiosqlite|duckdb)\.connect"):
+        for path in code.strings(call.argument(0, "database")):
+            yield KeptPath(path, call.file, needs_folder=call.name == "duckdb.connect")
+    for file, tree in code.trees.items():
+        texts = (node for node in ast.walk(tree) if isinstance(node, ast.Constant | ast.JoinedStr | ast.BinOp))
+        for url in (found for node in texts for text in code.strings(node) if (found := _FILE_URL.match(text))):
+            is_duckdb = url[0].startswith("duckdb")
+            is_in_instance = not is_duckdb and code.importers("flask_sqlalchemy") and not code.has(url[1], file)
+            yield KeptPath(posixpath.join("instance" if is_in_instance else "", url[1]), file, needs_folder=is_duckdb)
+
+
+def _vector_stores(code: Code) -> Iterator[KeptPath]:
+    if not code.later_calls(_ADDS_VECTORS):
+        return
+    folders = [(call, call.argument(0, "path", "uri") or ast.Constant("chroma")) for call in code.calls(_OPENS_STORE)]
+    others = [
+        *(
+            (call, call.argument(None, "persist_directory", "persist_dir"))
+            for call in filter(_may_persist, code.calls(".*"))
+        ),
+        *((call, call.argument(None, "path")) for call in code.calls(r"qdrant_client\.\w+")),
+        *((call, call.argument(0, "folder_path")) for call in code.later_calls(r".*\.save_local")),
+    ]
+    for call, argument in (*folders, *others):
+        yield from (KeptPath(f"{path}/", call.file) for path in code.strings(argument))
+    for call in code.later_calls(r"faiss\.write_index"):
+        yield from (KeptPath(path, call.file) for path in code.strings(call.argument(1)))
+
+
+def _may_persist(call: Call) -> bool:
+    """Chroma's own settings ignore their folder, unless another one turns it on."""
+    return not call.name.startswith("chromadb.") or bool(call.argument(None, "is_persistent", "chroma_db_impl"))
+
+
+def _own_files(code: Code) -> Iterator[KeptPath]:
+    """A table that it reads again, and a folder that it lists or serves."""
+    opens = code.calls(r"(aiofiles\.)?open")
+    writes = [call for call in code.later_calls(r"(aiofiles\.)?open") if _is_for_writing(code, call)]
+    writes += code.later_calls(r".*\.(save|to_csv|write_text|write_bytes)")
+    if not writes:
+        return
+    reads = [call for call in opens if not _is_for_writing(code, call)]
+    reads += code.calls(rf"numpy\.load|.*\.(read_csv|read_text|iterdir|r?glob)|{_LISTS_FOLDER}")
+    read = {joined(path) for call in reads for path in _paths(code, call)}
+    suffixes = _BESIDE_AN_INDEX if code.later_calls(r"faiss\.write_index") else _STATE
+    for call in writes:
+        for path in map(joined, _paths(code, call)):
+            folder = posixpath.dirname(path.partition(UNKNOWN)[0])
+            if UNKNOWN in path and folder and folder in read:
+                yield KeptPath(f"{folder}/", call.file)
+            elif path in read and path.endswith(suffixes):
+                yield KeptPath(path, call.file)
+
+
+def _is_for_writing(code: Code, call: Call) -> bool:
+    return any(re.search("[wax+]", mode) for mode in code.strings(call.argument(1, "mode")))
+
+
+def _paths(code: Code, call: Call) -> list[str]:
+    """A method of Path has it before the dot."""
+    function = call.node.func
+    if call.name == "glob.glob":
+        return list(map(posixpath.dirname, code.patterns(call.argument(0))))
+    if isinstance(function, ast.Attribute) and function.attr.endswith(("_text", "_bytes", "iterdir", "glob")):
+        return code.patterns(function.value)
+    return code.patterns(call.argument(0))

@@ -1,0 +1,406 @@
+# Finds what to serve in a path, and applies the deployer's options (decision 76).
+#
+# Rule 1: a path that a kind recognises keeps that kind and its files. Discovery only warns there.
+# Rule 2: elsewhere one app wins, or else one model. All else is refused, with a command for each.
+# Rule 3: the fetched files of a version are that version again.
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_file_name
+from idunno.base.text import some_of
+from idunno.models.hosted.web import WEB
+from idunno.models.kinds import FoundModel, find_model, kind
+from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
+from idunno.models.kinds.folders import ENTRY, whole
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.launch import Launch, Start
+from idunno.models.kinds.repositories import Choices
+from idunno.models.kinds.run_files import RunFiles
+from idunno.models.known import pythons
+from idunno.planner.packages.choosing import LISTS, Packages, cannot_install, packages_of
+from idunno.planner.packages.selection import DEVELOPMENT
+from idunno.planner.projects import apps, own_servers, saved_models, sending
+from idunno.planner.projects.apps import App
+from idunno.planner.projects.declarations import declared_pythons
+from idunno.planner.projects.drafts import draft_advice
+from idunno.planner.projects.folder import HIDDEN, Folder, parents
+from idunno.planner.projects.web_app import web_version
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.supplied import names_in
+
+_ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
+_READS_ENV_FILE: Final = re.compile(r"""DOTENV|ENV_FILE|READ_ENV|BASESETTINGS|\.ENV[\w.]*["']""")
+_TEMPLATES: Final = (".example", ".sample", ".template", ".dist")
+
+
+def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
+    """The version that a file or folder stands for. Raises InvalidArgument, OSError."""
+    path.stat()  # first, so that a missing file is reported as missing
+    options = replace(options, path=options.path or str(path))
+    options.check(api, choices)
+    if not (options.web or api or choices) and (exported := _exported(path)) is not None:
+        return _finished(path, exported, RunFiles.in_folder(path).launch, options, is_discovered=False)
+    try:
+        return _in_folder(path, api, choices, options) if path.is_dir() else _of_file(path, api, choices, options)
+    except RecursionError:
+        raise InvalidArgument(f"{path} has code that is nested too deeply to be read: name it in {IGNORE}") from None
+
+
+def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
+    folder = Folder(path)
+    try:
+        return _chosen_in(folder, api, choices, options)
+    except InvalidArgument as error:
+        sources = [name for name in folder.files if name.endswith(".py") and not folder.tree(name).body]
+        invalid = next((name for name in sources if name in folder.invalid), None)
+        if invalid is None or not (others := pythons.unmet(declared_pythons(folder, invalid))):
+            raise
+        raise InvalidArgument(f"{invalid} does not parse ({others[0]}): {error}") from None
+
+
+def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
+    path = folder.root
+    every = [] if api or choices else apps.apps_in(folder, options.variables)
+    likely = apps.likeliest(folder, apps.named(folder, every, options.web) if options.web else every)
+    if options.web or options.route or options.prefers_app:
+        return _of_app(folder, likely, every, options)
+    try:
+        found = find_model(path, api, choices)
+    except InvalidArgument as error:
+        if likely and not saved_models.is_meant_as_model(folder):
+            return _of_app(folder, likely, every, options)
+        if likely:
+            raise InvalidArgument(f"{error}; or serve its web app:\n\n{_commands(folder, likely, options)}") from None
+        found = _only_model(folder, error, api, choices, options)
+        return _finished(path, found, Launch(), options, folder, is_discovered=True)
+    if likely and _could_not_load(folder, found):
+        return _of_app(folder, likely, every, options)
+    if found.runtime in saved_models.BARE:
+        whole(path / _entry(found)["entry"])
+    if not (likely or api) and found.runtime in saved_models.BARE:
+        others = filter(None, [*saved_models.unusable_apps(folder), draft_advice(path, folder.files)])
+        warnings = [f"only the model file is served; {text}" for text in others]
+        found = replace(found, warnings=[*saved_models.unserved_servers(folder), *warnings])
+    elif not (likely or api) and _may_be_part_of_server(folder, found):
+        found = replace(found, warnings=[*found.warnings, *saved_models.unserved_servers(folder)])
+    found = _with_ignored(folder, found, likely, options)
+    return _finished(path, found, Launch(), options, folder, is_discovered=False)
+
+
+def _only_model(
+    folder: Folder, error: InvalidArgument, api: str, choices: Choices, options: ProjectOptions
+) -> FoundModel:
+    """If there is none, a script with its own server is the likelier thing to serve."""
+    try:
+        return saved_models.only_model(folder, error, api, choices, options)
+    except InvalidArgument as refusal:
+        if (
+            api
+            or choices
+            or "the sandbox does not run" in str(refusal)
+            or not (servers := saved_models.unserved_servers(folder))
+        ):
+            raise
+        reason = str(refusal).partition("\n\n")[0]
+        raise InvalidArgument(f"{servers[0]}. As for a model alone, {reason}") from None
+
+
+def _may_be_part_of_server(folder: Folder, found: FoundModel) -> bool:
+    """Many a Gradio app imports a model.py, or lies beside its weights."""
+    if "model.toml" in folder.files:
+        return False
+    servers = [one for one in own_servers.servers_in(folder) if one.library != "bentoml"]
+    if found.runtime == "python":
+        return any(_entry(found)["entry"] in folder.imported(one.file)[0] for one in servers)
+    return bool(servers)
+
+
+def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
+    if options.web and path.suffix != ".py":
+        raise InvalidArgument(f"{path} is no Python module: for --web, deploy the project's folder")
+    if path.suffix != ".py" or api or choices or not (options.web or apps.may_have_app(path)):
+        found = _model_file(path, api, choices)
+        if path.suffix == ".py" and not api:
+            found = replace(found, warnings=[*found.warnings, *saved_models.unserved_script(path)])
+        return _finished(path, found, Launch(), options, is_discovered=False)
+    folder = Folder(project_of(path))
+    every, name = apps.apps_in(folder, options.variables), os.path.relpath(path, folder.root)
+    own = [app for app in every if app.file == name]
+    if options.web:
+        web = options.web if ":" in options.web else f"{name}:{options.web}"
+        own = [app for app in apps.named(folder, every, web) if app.file == name]
+    if not (options.web or options.route or options.prefers_app):
+        try:
+            found = _model_file(path, api, choices)
+        except InvalidArgument:
+            if not own:
+                raise
+        else:
+            if not (own and saved_models.lacks_predict(folder.tree(name))):
+                return _finished(
+                    path, _with_ignored(folder, found, own, options), Launch(), options, is_discovered=False
+                )
+    return _of_app(folder, own, own, options, only_named=True)  # its folder may be a home directory
+
+
+def _model_file(path: Path, api: str, choices: Choices) -> FoundModel:
+    try:
+        return find_model(path, api, choices)
+    except InvalidArgument as error:
+        if api or path.suffix != ".py" or not (servers := saved_models.unserved_script(path)):
+            raise
+        raise InvalidArgument(f"{servers[0]}: use `--container`. As for a model alone, {error}") from None
+
+
+def root_of(path: Path) -> Path:
+    """The project's folder, in a deploy of a folder or of one of its modules."""
+    return path if path.is_dir() else project_of(path)
+
+
+def project_of(module: Path) -> Path:
+    """The nearest folder that lists packages, up to the current one; or else the module's own,
+    outside of its package."""
+    above = list(Path(os.path.relpath(module)).parents) if module.resolve().is_relative_to(Path.cwd()) else []
+    with_list = [one for one in above if any((one / name).is_file() for name in LISTS)]
+    return [*with_list, *(one for one in module.parents if not (one / "__init__.py").exists()), module.parent][0]
+
+
+def _of_app(
+    folder: Folder, likely: Sequence[App], every: Sequence[App], options: ProjectOptions, *, only_named: bool = False
+) -> FoundModel:
+    folder.check_complete()
+    if len(likely) != 1:
+        what = f"{len(likely)} web apps" if likely else f"no web app {options.web or 'for --route'}"
+        commands = _commands(folder, likely or every, options)
+        how = f"choose one\n\n{commands}" if commands else "name its module and variable with `--web MODULE:NAME`"
+        raise InvalidArgument(f"{options.path} has {what}: {how}")
+    found, launch = web_version(folder, app := likely[0], options, only_named=only_named)
+    modules = folder.imported(app.file)[0]
+    if not options.web and (others := [str(one) for one in every if one.file not in modules]):
+        found.notes.insert(1, f"not served: {some_of(others)}; `--web {shlex.quote(others[0])}` chooses another app")
+    found.files.append(made_file(ENTRY, json.dumps({"entry": app.file, "api": ""}).encode()))
+    return _finished(folder.root, found, launch, options, folder, is_discovered=True)
+
+
+def _with_ignored(folder: Folder, found: FoundModel, ignored: Sequence[App], options: ProjectOptions) -> FoundModel:
+    if not ignored:
+        return found
+    warning = (
+        f"the web app in {some_of([app.file for app in ignored])} is NOT served, only "
+        f"{_entry(found).get('entry') or 'the model'}, without the app's routes and preprocessing. To serve the app:"
+    )
+    commands = _commands(folder, ignored, options)
+    return replace(found, warnings=[f"{warning}\n\n{commands}"], app_commands=commands)
+
+
+def _commands(folder: Folder, candidates: Sequence[App], options: ProjectOptions) -> str:
+    places = [".env", *(str(Path(app.file).with_name(".env")) for app in candidates if len(candidates) == 1)]
+    found_there = [folder.root / one for one in places if folder.skipped.get(one) == HIDDEN]
+    found_there = [path for path in found_there if not _is_in_settings(path, options)]
+    options = replace(options, env_file=options.env_file or next(iter(found_there), None))
+    return "\n".join(replace(options, web=str(app)).deploy_command() for app in candidates[: saved_models.SHOWN_MAX])
+
+
+def _could_not_load(folder: Folder, found: FoundModel) -> bool:
+    """Whether it is certain that no release has served the folder as this model."""
+    if found.runtime == "python":
+        entry = _entry(found)["entry"]
+        return (
+            entry in folder.files
+            and "model.toml" not in folder.files
+            and saved_models.lacks_predict(folder.tree(entry))
+        )
+    is_listed = found.runtime in saved_models.BARE and kind(found.runtime).runs_code and REQUIREMENTS in folder.files
+    return is_listed and cannot_install(folder.files[REQUIREMENTS].read_bytes())
+
+
+class _Export(msgspec.Struct):
+    """What ENTRY records for rule 3."""
+
+    runtime: str = ""
+    hidden: list[str] = []
+    entry: str = ""  # only to check its type
+
+
+def _exported(path: Path) -> FoundModel | None:
+    try:
+        export = msgspec.json.decode((path / ENTRY).read_bytes() if (path / ENTRY).is_file() else b"{}", type=_Export)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidArgument(f"{ENTRY} is damaged ({error}): delete it") from None
+    if not export.runtime:
+        return None
+    if not kind(export.runtime).runs_code:
+        raise InvalidArgument(f"{ENTRY} is damaged (the kind {export.runtime} runs no code): delete it")
+    hidden = [
+        made_file(name, b"") if Path(name).name == sending.PLACEHOLDER else model_file(path / name, name)
+        for name in map(check_file_name, export.hidden)
+    ]
+    start = RunFiles.in_folder(path).launch.start or Start()
+    files = [*files_in(path, generated=2), *hidden]
+    return FoundModel(export.runtime, files, machine_version=8, warnings=start.differences)
+
+
+def _entry(found: FoundModel) -> dict[str, Any]:
+    file = next((file for file in found.files if file.name == ENTRY), made_file(ENTRY, b"{}"))
+    return {"entry": "", "api": "", **json.loads(file.path.read_bytes() if file.path else file.content)}
+
+
+def _finished(
+    root: Path,
+    found: FoundModel,
+    launch: Launch,
+    options: ProjectOptions,
+    folder: Folder | None = None,
+    *,
+    is_discovered: bool,
+) -> FoundModel:
+    """The model with its packages and start settings, and without the file of its secrets."""
+    entry = _entry(found)["entry"]
+    _check_applies(root, found, options)
+    if folder is not None and folder.skipped.get(entry) == IGNORE:
+        raise InvalidArgument(f"{IGNORE} names {entry}, which is the model in {root}: deploy another file")
+    found = _without_env_file(found, options.env_file)
+    if kind(found.runtime).runs_code:
+        found = replace(found, other_pythons=_other_pythons(launch, folder, entry))
+        packages = packages_of(root, entry, found.files, options, is_discovered=is_discovered, modules=found.modules)
+        found, launch = _with_packages(found, launch, packages)
+        if folder is not None:
+            found, launch = _with_differences(found, launch, _uninstalled(folder, found, packages))
+    if folder is not None and (exposed := some_of(sending.exposed(folder, found.files))):
+        warning = f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`"
+        found = replace(found, notes=[*found.notes, warning])
+
+    launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
+    found = _with_launch(found, launch, folder, is_discovered=is_discovered)
+    found = replace(found, left_out=_left_out(found, folder, is_discovered=is_discovered))
+    if options.env_file or not any(file.name.endswith(".py") for file in found.files):
+        return found
+    return _with_env_warning(root, found, folder, options)
+
+
+def _check_applies(root: Path, found: FoundModel, options: ProjectOptions) -> None:
+    """Raises InvalidArgument for an option or setting that this kind of model would ignore."""
+    if not kind(found.runtime).runs_code:
+        options.refuse_for(f"a model of kind {found.runtime}, which runs no code")
+    if found.runtime == WEB:
+        return
+    if options.route:
+        raise InvalidArgument(f"--route is for a web app, but {root} is a model of kind {found.runtime}: omit it")
+    if found.run_files.toml.threads:
+        raise InvalidArgument(
+            f"`threads` in model.toml is for a web app, but {root} is of kind {found.runtime}: omit it"
+        )
+
+
+def _without_env_file(found: FoundModel, env_file: Path | None) -> FoundModel:
+    if env_file is None:
+        return found
+    private = {file.name: "--env-file" for file in found.files if file.path and file.path.samefile(env_file)}
+    files = [file for file in found.files if file.name not in private]
+    return replace(found, files=files, left_out={**found.left_out, **private})
+
+
+def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tuple[FoundModel, Launch]:
+    found = replace(
+        found,
+        files=packages.files,
+        notes=[*found.notes, *packages.notes],
+        machine_version=max(found.machine_version, packages.machine_version),
+        left_out={**found.left_out, **dict.fromkeys(packages.withheld, sending.CREDENTIALS)},
+    )
+    added = [folder for folder in packages.path if folder != launch.directory]
+    return found, msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *added])))
+
+
+def _with_launch(found: FoundModel, launch: Launch, folder: Folder | None, *, is_discovered: bool) -> FoundModel:
+    """The model with an ENTRY that records its start and its hidden files (rule 3), if any."""
+    entry = _entry(found)
+    files = {file.name: file for file in found.files}
+    chosen = [name for name in files if is_discovered or (folder is not None and name in folder.files)]
+    hidden = sorted(name for name in chosen if "/." in f"/{name}") or entry.get("hidden", [])
+    is_project = kind(found.runtime).runs_code and (hidden or is_discovered)
+    if launch == Launch() and not is_project:
+        return replace(found, files=list(files.values()))
+    entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
+    files[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
+    return replace(found, files=list(files.values()), machine_version=max(found.machine_version, 8))
+
+
+def _left_out(found: FoundModel, folder: Folder | None, *, is_discovered: bool) -> dict[str, str]:
+    """The reason for each file that is not sent. A kind may send what discovery skips."""
+    sent = {file.name for file in found.files}
+    if not is_discovered:
+        sent |= {f"{parent}/" for name in sent for parent in parents(name)}
+    skipped = folder.skipped if folder else {}
+    return {name: why for name, why in {**skipped, **found.left_out}.items() if name not in sent}
+
+
+def _uninstalled(folder: Folder, found: FoundModel, packages: Packages) -> list[str]:
+    """The differences of an app whose own build installs another list of packages."""
+    return [
+        f"{source}: it installs {name}, which idunno does not: name it with `--requirements`, or include it with `-r`"
+        for name, source in found.installed_lists.items()
+        if folder.files[name].resolve() not in packages.sources and not DEVELOPMENT.search(name)
+    ]
+
+
+def _with_differences(found: FoundModel, launch: Launch, lines: Sequence[str]) -> tuple[FoundModel, Launch]:
+    if launch.start is None or not lines:
+        return found, launch
+    start = msgspec.structs.replace(launch.start, differences=(*launch.start.differences, *lines))
+    return replace(found, warnings=[*found.warnings, *lines]), msgspec.structs.replace(launch, start=start)
+
+
+def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[str]:
+    if launch.start is not None:
+        return pythons.unmet(launch.start.pythons)
+    return pythons.unmet(declared_pythons(folder, entry)) if folder else []
+
+
+def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, options: ProjectOptions) -> FoundModel:
+    names = [name for name, why in found.left_out.items() if why != IGNORE and _ENV_FILE.search(name)]
+    unused = [root / name for name in names if folder is None or _may_read(folder, found.modules, name)]
+    if root.suffix == ".py" and (beside := root.with_name(".env")).is_file():
+        unused.append(beside)
+    unused = [path for path in unused if not _is_in_settings(path, options)]
+    if not unused:
+        return found
+    path = min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))
+    file = shlex.quote(str(path))
+    warning = f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
+    return replace(found, warnings=[warning, *found.warnings], unused_env_file=path)
+
+
+def _is_in_settings(env_file: Path, options: ProjectOptions) -> bool:
+    """Whether the name's settings, with the flags, supply all variables of this file."""
+    if not (options.config.env or options.config.secrets):
+        return False
+    supplied = {*options.variables, *options.config.secrets, *options.access.secrets}
+    try:
+        return names_in(env_file) <= supplied
+    except OSError:
+        return False
+
+
+def _may_read(folder: Folder, modules: Sequence[str], env_file: str) -> bool:
+    """Whether an app may need a file's variables. A library may read any of them, so the code must
+    name one only if the file is a template, or lies beside another program."""
+    if not modules or not folder.is_readable(env_file):
+        return True
+    is_above_code = any(parents(env_file)[0] in parents(name) for name in modules)
+    if is_above_code and not env_file.endswith(_TEMPLATES):
+        return True
+    code = "".join(map(folder.text, modules)).upper()  # pydantic's settings ignore case
+    names = re.findall(r"(?m)^\s*(?:export )?(\w+)\s*=", folder.text(env_file))
+    return bool(_READS_ENV_FILE.search(code)) or any(re.search(rf"\b{name.upper()}\b", code) for name in names)

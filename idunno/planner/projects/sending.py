@@ -1,0 +1,168 @@
+# Which files of a discovered project are sent. Every user can read them.
+#
+# Rule 1: credentials stay behind even if the code names them. Only .idunnoignore sends them.
+# Rule 2: data, notebooks, tests and build files are sent only if the app names them. All else is
+#         sent, since a library may open it.
+from __future__ import annotations
+
+import posixpath
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
+from idunno.models import model_toml
+from idunno.models.kinds.code_paths import CodePaths
+from idunno.models.kinds.files import FILES_MAX, made_file, model_file
+from idunno.models.kinds.folders import ENTRY, whole
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.interface import ModelFile
+from idunno.models.kinds.usage import is_model_file, matching
+from idunno.planner.projects.folder import HIDDEN, TESTS, Folder, joined, parents
+
+CREDENTIALS: Final = "credentials"
+PLACEHOLDER: Final = ".keep"
+PLACEHOLDERS_MAX: Final = 50
+SMALL_BYTES_MAX: Final = 10_000_000
+"""A lookup table, rather than training data."""
+_CREDENTIALS: Final = re.compile(
+    r"(?i).*\.(env|key|p12|pfx|ppk|jks|keytab|tfvars|tfstate.*)|id_(rsa|dsa|ecdsa|ed25519)|kubeconfig|pip\.conf"
+    r"|(.*[._-])?(secrets?|credentials?|creds|passwords?|(api|access)[_-]?keys?)(\.(json|ya?ml|toml|ini|cfg|txt|csv))?"
+    r"|(client_secret.*|token|kaggle)\.json"
+)
+_PRIVATE_KEY: Final = re.compile(r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY")
+_PASSWORD: Final = re.compile(r"://[\w.%-]{0,99}:[^\s/@{}$<%]{1,200}@")
+_CONFIGURATION: Final = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
+_PAGES: Final = re.compile(r"(?i)(^|/)(static|templates?|public|assets)/")
+_WRITTEN: Final = re.compile(r"^(?!.*static/)(.*/)?(uploads?|logs?)/|\.log$")
+"""An app names these by a pattern because it writes them."""
+_UNLESS_NAMED: Final = {
+    "tests": TESTS,
+    "notebooks": re.compile(r"\.ipynb$"),
+    "logs and training runs": re.compile(r"(^|/)(mlruns|mlartifacts|wandb|catboost_info|lightning_logs)/|\.log$"),
+    "build files": re.compile(
+        r"(?i)(^|/)((docker|container|proc|pip|make|jenkins)file|(docker-)?compose|pylock|pyproject)([.-](?!py$)[^/]*)?$"
+        r"|\.(lock|sh|tf|pyc)$"
+    ),
+    "data that the app does not name": re.compile(
+        r"(?i)\.(csv|tsv|jsonl|ndjson|parquet|feather|arrow|avro|orc|arff|xls[xm]?|ods|sqlite3?|db|duckdb|dump)"
+        r"(\.(gz|bz2|xz|zst))?$|\.(zip|tar|tar\.gz|tgz|rar|7z)$|(^|/)(data|datasets?|uploads?|logs?)/(?!.*\.py$)"
+    ),
+}
+
+
+def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variables: Sequence[str]) -> set[str]:
+    """The app's modules, and the files that they, their configuration or `variables` name."""
+    own = {one for name in modules for one in parents(name)}
+    certain, passed, words = code.certain(), code.passed(), code.words()
+    patterns = {path for path in certain | passed if "*" in path or (path in certain and path in passed)}
+    patterns |= {"nltk_data", *(("mlruns", "mlartifacts") if re.search("(runs|models):/", " ".join(words)) else ())}
+    patterns |= (given := _words(variables)) & folder.folders
+    words |= certain | passed | given
+    words |= {word.removeprefix("file:").partition("?")[0] for word in words}  # a URI of SQLite
+    found, read = {*modules, *{model_toml.NAME} & folder.files.keys()}, set[str]()
+    found |= _small_files(folder, modules, words, certain)
+    while True:
+        ends = {re.split(r"[/\\]", word)[-1].lower() for word in words}
+        found |= {name for name in folder.files if posixpath.basename(name).lower() in ends}
+        for pattern in {re.sub(r"^([.*]*/)+", "", joined(one)) for one in patterns} - own:
+            if re.search(r"^[^\[]*\w", pattern) and pattern.removesuffix("/*") not in own:
+                found.update(name for name in matching(f"*/{pattern}", folder.files) if not _WRITTEN.search(name))
+        if not (new := {name for name in found - read if name.endswith(_CONFIGURATION)}):
+            return found
+        read |= new
+        words = _words([folder.text(name) for name in new])
+        patterns = {word for word in words if "/" in word} & folder.folders
+
+
+def _small_files(folder: Folder, modules: Sequence[str], words: set[str], opened: set[str]) -> set[str]:
+    """Those that are named in part: the code or a library adds the suffix, or reads a package."""
+    stems = {posixpath.basename(word) for word in words}
+    suffixes = {word.lstrip("*.") for word in words}
+    packages = tuple(f"/{word.replace('.', '/')}" for word in words if re.fullmatch(r"\w+(\.\w+)+", word))
+    found = set()
+    for name, path in folder.files.items():
+        stem, _, suffix = name.rpartition(".")
+        is_composed = suffix in suffixes and (posixpath.basename(stem) in stems or f"{stem}.py" in modules)
+        is_shelf = suffix == "db" and stem in opened
+        is_named = is_composed or is_shelf or f"/{posixpath.dirname(name)}".endswith(packages)
+        if is_named and not _WRITTEN.search(name) and path.stat().st_size <= SMALL_BYTES_MAX:
+            found.add(name)
+    return found
+
+
+def _words(texts: Sequence[str]) -> set[str]:
+    """What may be paths in settings of any format."""
+    return {joined(word.strip()) for text in texts for word in re.findall(r"[\w./ ()-]+", text) + text.split()}
+
+
+def choose_files(folder: Folder, named: set[str], *, only_named: bool) -> tuple[list[ModelFile], dict[str, str]]:
+    """The files to send, and why the others stay. Raises InvalidArgument, OSError."""
+    reasons = {name: _why_not(folder, name, name in named, only_named) for name in folder.files if name != ENTRY}
+    sent = [name for name, why in reasons.items() if not why]
+    if len(sent) > FILES_MAX:
+        if not only_named:
+            return choose_files(folder, named | {name for name in sent if name.endswith(".py")}, only_named=True)
+        counts = Counter("/".join(name.split("/")[:-1][:2]) or "." for name in sent).most_common(3)
+        raise InvalidArgument(
+            f"{folder.root} has {len(sent):,} files to send, and a model may have {FILES_MAX}; most are in "
+            f"{', '.join(f'{name}/ ({count:,})' for name, count in counts)}: name what it does not need in {IGNORE}"
+        )
+    for name in sent:
+        if name in named:
+            whole(folder.files[name])
+    files = [model_file(folder.files[name], name) for name in sent]
+    return files, {name: why for name, why in reasons.items() if why}
+
+
+def placeholders(folder: Folder, sent: Collection[str], code: CodePaths) -> list[ModelFile]:
+    """An empty file for each folder that would be missing, and that the app may write to."""
+    words = {part for word in code.words() for part in re.split(r"[/\\]", word)} | {"logs", "uploads", "instance"}
+    ignored = {name[:-1] for name, why in folder.skipped.items() if why == IGNORE and name.endswith("/")}
+    missing = (folder.folders | ignored) - {one for name in sent for one in parents(name)}
+    names = sorted(name for name in missing if posixpath.basename(name) in words and not TESTS.search(f"{name}/"))
+    return [made_file(f"{name}/{PLACEHOLDER}", b"") for name in names[: min(PLACEHOLDERS_MAX, FILES_MAX - len(sent))]]
+
+
+def exposed(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
+    """The sent files that seem to hold credentials, unless .idunnoignore asks for them."""
+    names = [
+        file.name for file in sent if file.path and file.name in folder.files and not folder.ignore.sends(file.name)
+    ]
+    return [name for name in names if is_credential_file(folder, name) or has_password(folder, name)]
+
+
+def is_credential_file(folder: Folder, name: str) -> bool:
+    base = posixpath.basename(name)
+    may_be_key = name.endswith((".pem", ".txt", *_CONFIGURATION)) or "." not in base
+    return bool(_CREDENTIALS.fullmatch(base) or (may_be_key and _PRIVATE_KEY.search(folder.text(name))))
+
+
+def has_password(folder: Folder, name: str) -> bool:
+    return name.endswith((".py", ".txt", *_CONFIGURATION)) and bool(_PASSWORD.search(folder.text(name)))
+
+
+def _why_not(folder: Folder, name: str, is_named: bool, only_named: bool) -> str:
+    if folder.ignore.sends(name):
+        return ""
+    if not (is_named or _PAGES.search(name) or re.fullmatch(r"wheels/.*\.whl", name)):
+        why = next((why for why, pattern in _UNLESS_NAMED.items() if pattern.search(name)), "")
+        if why.startswith("data") and is_model_file(folder.files[name]) and "model" in name.lower():
+            why = ""
+        if why or only_named:
+            return why or "not named by the app"
+        if not name.endswith(".py") and has_password(folder, name):
+            return CREDENTIALS
+    return CREDENTIALS if is_credential_file(folder, name) else ""
+
+
+def summary(left_out: Mapping[str, str], sent: Collection[str]) -> Iterator[str]:
+    """For each reason, the first names. A folder stands for its files if none of them is sent."""
+    kept, groups = {one for name in sent for one in parents(name)}, dict[str, dict[str, None]]()
+    for name, why in left_out.items():
+        if why != HIDDEN or not re.search(r"(^|/)(\.git\w*|\.DS_Store|\.idunnoignore|__\w+)/?$", name):
+            shown = next((f"{one}/" for one in reversed(parents(name)) if one not in kept), name)
+            groups.setdefault(why, {})[shown] = None
+    return (f"{some_of(list(names), 4)} ({why})" for why, names in groups.items())

@@ -1,0 +1,187 @@
+"""What a deployer says about a project."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.hosted.access import NO_ACCESS, Access
+from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.kinds.repositories import Choices
+
+COUNT_FLAGS: Final = ("--workers", "--min-workers", "--max-workers")
+OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
+"""The rest of the user's command line, such as `--canary 10`, which a suggested command repeats."""
+
+
+def as_names(given: Sequence[str]) -> tuple[str, ...]:
+    """The groups, extras or secrets of a Python call, where a string is one name."""
+    return (given,) if isinstance(given, str) else tuple(given)
+
+
+def as_path(given: str | os.PathLike[str] | None) -> Path | None:
+    return Path(given) if given else None
+
+
+def number_flags(counts: WorkerCounts, batch_size: int, weight: float) -> dict[str, float]:
+    """The values that are not defaults, by their flags."""
+    numbers = {
+        **dict(zip(COUNT_FLAGS, counts, strict=True)),
+        "--batch-size": batch_size,
+        "--weight": 0 if weight == 1 else weight,
+    }
+    return {flag: value for flag, value in numbers.items() if value}
+
+
+@dataclass(frozen=True, slots=True)
+class ServingFlags:
+    """The serving version's options that are not inherited. Printed commands repeat them."""
+
+    env: Mapping[str, str] = field(default_factory=dict)
+    access: Access = NO_ACCESS
+    numbers: Mapping[str, float] = field(default_factory=dict)  # by flag, such as "--workers"
+    route: str = ""  # for a project that is uploaded or downloaded; a local one inherits it
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectOptions:
+    """The arguments of a deploy that change the files of its version."""
+
+    web: str = ""
+    """The app, as MODULE:NAME."""
+    route: str = ""
+    requirements: Path | None = None
+    """The file that lists the packages."""
+    relax: bool = False
+    env: Mapping[str, str] = field(default_factory=dict)
+    env_file: Path | None = None
+    """Its values are secrets, so the file is never uploaded."""
+    groups: tuple[str, ...] = ()
+    extras: tuple[str, ...] = ()
+    """These two select from the list of packages."""
+    container: bool | None = None
+    """Whether it runs in a container. None: as the name's last version does."""
+    command: str = ""
+    """A shell's command line, which starts the container's server."""
+    port: int = 0
+    python: str = ""
+    apt: tuple[str, ...] = ()
+    """These two are for a Dockerfile that idunno writes."""
+    fetch: bool | None = None
+    """Whether its downloads are fetched again, or dropped. None: it keeps the serving version's."""
+    warm: tuple[str, ...] = ()
+    """The requests for that start. They imply `fetch`."""
+    warm_folder: Path | None = field(default=None, compare=False)
+    """Where the paths in them begin, if not in the working directory."""
+    reset: bool = False
+    """Whether it keeps none of these options from the serving version."""
+    has_foreign_code: bool = False
+    """Its `command` or `web` is kept from another user."""
+    prefers_app: bool = False
+    """An app serves now, so one wins over the model file beside it."""
+    model: str = "NAME"
+    """This and the next three only serve the commands in messages."""
+    serving: ServingFlags = field(default_factory=ServingFlags)
+    path: str = ""
+    access: Access = NO_ACCESS
+    config: ModelConfig = field(default_factory=ModelConfig)
+    """The settings of the name. Its variables may name modules and files, as those in `env` may."""
+    ports_need_container: bool = False  # no worker's sandbox can give it any
+    kept_files: frozenset[str] = frozenset()
+    """The files of the serving version, if the name has secrets: their values may name any."""
+
+    @property
+    def variables(self) -> dict[str, str]:
+        return {**self.config.env, **self.env}
+
+    @property
+    def folder(self) -> Path:
+        """The deployed folder, or that of the deployed file."""
+        return Path(self.path) if os.path.isdir(self.path) else Path(self.path).parent
+
+    @property
+    def fetches(self) -> bool:
+        return bool(self.fetch or self.warm)
+
+    def flags(self) -> list[tuple[str, ...]]:
+        """The given options, as on the command line."""
+        single = {
+            "--web": self.web,
+            "--route": self.route,
+            "--requirements": self.requirements,
+            "--env-file": self.env_file,
+        }
+        flags: list[tuple[str, ...]] = [(flag, str(value)) for flag, value in single.items() if value]
+        flags += [("--env", f"{name}={value}") for name, value in sorted(self.env.items())]
+        flags += [("--group", name) for name in self.groups if name]
+        flags += [("--extra", name) for name in self.extras if name]
+        if self.relax:
+            flags.append(("--relax",))
+        if self.container:
+            flags.append(("--container",))
+        flags += self.container_flags()
+        if self.fetch:
+            flags.append(("--fetch",))
+        return [*flags, *(("--warm", request) for request in self.warm)]
+
+    def container_flags(self) -> list[tuple[str, str]]:
+        """The given options that need a container."""
+        single = {"--command": self.command, "--port": self.port, "--python": self.python}
+        flags = [(flag, str(value)) for flag, value in single.items() if value]
+        return [*flags, *(("--apt", name) for name in self.apt)]
+
+    def with_serving_flags(self) -> ProjectOptions:
+        """With the serving version's variables, secrets and ports that nothing else supplies."""
+        if os.path.isfile(self.path) and not (self.container or self.path.endswith(".py")):
+            return self  # a model file may refuse them
+        old, own = self.serving, self.access
+        supplied = {*self.variables, *own.secret_names, *self.config.secrets}
+        if self.env_file and self.env_file.is_file():
+            from idunno.planner.runs.supplied import names_in  # it would slow other commands
+
+            supplied |= names_in(self.env_file)
+        env = {name: value for name, value in old.env.items() if name not in supplied}
+        secrets = [name for name in old.access.secrets if name not in supplied]
+        ports = [port for port in old.access.ports if port not in (*own.ports, *self.config.network)]
+        access = Access((*own.secrets, *secrets), (*own.ports, *ports), own.env_file)
+        return replace(self, env={**env, **self.env}, access=access, route=self.route or (self.web and old.route))
+
+    def deploy_command(self) -> str:
+        """The whole command, as an indented line."""
+        whole, others = self.with_serving_flags(), OTHER_WORDS.get()
+        flags = [others, *whole.flags(), *(("--secret", name) for name in whole.access.secrets)]
+        flags += [("--network", str(port)) for port in whole.access.ports]
+        flags += [(flag, str(number)) for flag, number in self.serving.numbers.items() if flag not in others]
+        if self.reset:
+            flags.append(("--reset-options",))
+        if self.container is False:
+            flags.append(("--no-container",))
+        if self.fetch is False:
+            flags.append(("--no-fetch",))
+        return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *(word for one in flags for word in one)])
+
+    def relaxed(self, failure: str, commands: str) -> str:
+        """These commands, or else its own, with `--relax`; "" unless the failure advises that."""
+        if self.relax or self.container or not self.path or "--relax" not in failure:
+            return ""
+        lines = (commands or self.deploy_command()).splitlines()
+        return "\n".join(f"{line} --relax" for line in lines)
+
+    def check(self, api: str, choices: Choices) -> None:
+        """Raises InvalidArgument."""
+        if (self.web or self.route) and (api or choices):
+            raise InvalidArgument(f"a web app takes no {'--api' if api else choices}: omit that")
+        if self.route and not (self.route.startswith("/") and self.route.isprintable() and " " not in self.route):
+            raise InvalidArgument(f"--route takes a path such as /predict, not {self.route[:80]!r}")
+
+    def refuse_for(self, what: str) -> None:
+        """Raises InvalidArgument if any option is given."""
+        if flags := self.flags():
+            raise InvalidArgument(f"{flags[0][0]} does not apply to {what}: omit it")

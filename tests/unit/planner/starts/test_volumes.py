@@ -1,0 +1,66 @@
+"""Declared volumes and changed files lead to the command that keeps them."""
+
+import pytest
+
+from idunno.models.hosted.changed_files import how_to_keep, path_to_keep
+from idunno.models.hosted.config import ModelConfig
+from idunno.planner.runs.remedies import options_in
+from idunno.planner.runs.supplied import unsupplied
+from idunno.planner.starts.volumes import unmounted
+
+FILES = ["src/app.py", "weights/best.pt", "data/seed.csv"]
+
+
+@pytest.mark.parametrize(
+    ("volume", "in_sandbox", "in_container"),
+    [
+        ("/app/data/", "data", "data"),
+        ("./app.db:/app/app.db:rw", "app.db", "app.db"),
+        ("index:/index", None, "/index"),
+        ("store:/root/.store", "~/.store", "/root/.store"),
+        (".:/app", None, None),
+        ("./src:/app/src", None, None),
+        ("./weights:/weights", None, None),
+        ("./data:/app/data:ro", None, None),
+        ("hub:/root/.cache/huggingface", None, None),
+        ("./.env:/app/.env", None, None),
+    ],
+)
+def test_only_a_volume_with_data_is_suggested(volume, in_sandbox, in_container):
+    for has_container, path in ((False, in_sandbox), (True, in_container)):
+        line = unmounted("compose.yml", volume, "/app", FILES, in_container=has_container)
+        assert options_in([line]).volumes == {path} - {None}
+
+
+def test_the_warning_has_the_name_and_ends_with_either_spelling():
+    lines = [unmounted("Dockerfile", "/app/data", "/app", FILES, in_container=True)]
+    assert "`idunno config rag --volume data`" in unsupplied(lines, ModelConfig(volumes=("other",)), "rag")[0]
+    for path in ("data", "/app/data"):
+        assert not unsupplied(lines, ModelConfig(volumes=(path,)))
+
+
+@pytest.mark.parametrize(
+    ("file", "path"),
+    [
+        ("/app/app.db", "app.db"),
+        ("/app/src/app.db", "src/app.db"),
+        ("/app/chroma/0b1c2d3e-4f50/header.bin", "chroma"),
+        ("/app/static/uploads/2026/01/a.png", "static/uploads"),
+        ("/u/12345678/.store/rows", "~/.store"),
+        ("/rows.db", "/rows.db"),
+    ],
+)
+def test_a_changed_file_is_kept_by_its_folder_unless_that_has_code(file, path):
+    assert path_to_keep(file, "/app", "/u/12345678", lambda folder: folder == "/app/src") == path
+
+
+@pytest.mark.parametrize(
+    "files", [["a.duckdb"], ["a.db", "a.db.wal"], ["chroma.sqlite3", "0a1b2c3d-0a1b/header.bin"]], ids=str
+)
+def test_a_database_with_files_beside_it_is_never_advised_as_a_file(files):
+    def advice(folder):
+        return how_to_keep("m", [path_to_keep(f"{folder}/{one}", "/app", "/", lambda _: False) for one in files])
+
+    assert f"such as db/{files[0]}," in advice("/app")
+    assert "idunno config" not in advice("/app")
+    assert "`idunno config m --volume data`" in advice("/app/data")
