@@ -28,6 +28,7 @@ from idunno.cli.common.running import agree, can_ask, connect, note, result, usa
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
+from idunno.planner.projects.survey import surveying
 
 if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar
@@ -473,6 +474,7 @@ async def _read_settings(
     return replace(request, project=project), has_container, earlier, kept_note
 
 
+@surveying()
 def _show_plan(request: DeployRequest) -> None:
     from idunno.client.deploy.dry_run import dry_run
     from idunno.models.kinds import size_text

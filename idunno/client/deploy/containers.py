@@ -34,6 +34,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.builds.plans import ContainerPlan, plan_container
 from idunno.planner.builds.versions import container_version, recorded_flags
 from idunno.planner.projects.sending import CREDENTIALS, summary
+from idunno.planner.projects.survey import in_this_survey
 from idunno.planner.runs.dropped import Dropped
 from idunno.planner.runs.spec import RecordedFlags, run_spec
 
@@ -76,7 +77,7 @@ async def find_container(
 ) -> tuple[FoundModel, str, list[Dropped], Build | None]:
     """The version, whose archive lasts as long as `copies`, its fingerprint, the omitted options
     that the listener has heard of, and its build."""
-    plan = await in_thread(container_plan, resolved.path, request, expected)
+    plan = await in_thread(in_this_survey(container_plan), resolved.path, request, expected)
     if note := remembered_note(request):
         listener.inform(note)
     needs = stated_needs(plan, request)

@@ -23,6 +23,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import WorkerCounts, is_one_process
 from idunno.models.kinds import FoundModel, kind, size_text
 from idunno.models.kinds.repositories import Choices
+from idunno.planner.projects.survey import surveying
 from idunno.planner.runs.options import ProjectOptions, as_names, as_path
 from idunno.planner.runs.spec import RecordedFlags, run_spec
 from idunno.planner.runs.supplied import unsupplied
@@ -102,7 +103,8 @@ def plan_deploy(
         ),
         counts=WorkerCounts(workers, workers_min, workers_max),
     )
-    return dry_run(request, path)
+    with surveying():
+        return dry_run(request, path)
 
 
 def dry_run(

@@ -17,18 +17,20 @@ from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files
 from idunno.client.deploy.waiting import await_version
+from idunno.planner.projects.survey import surveying
 from idunno.scheduler.api.calls import ModelInfo
 
 
 async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
     check_arguments(request)
-    request, kept = await keep_options(client, request)
-    if kept:
-        listener.warn(kept)
-    hint = Hint(request, may_read=client._may_build)
-    async with hinting(client, hint, request, listener):
-        return await _steps(client, request, replace(listener, overheard=hint.hear), hint)
+    with surveying():
+        request, kept = await keep_options(client, request)
+        if kept:
+            listener.warn(kept)
+        hint = Hint(request, may_read=client._may_build)
+        async with hinting(client, hint, request, listener):
+            return await _steps(client, request, replace(listener, overheard=hint.hear), hint)
 
 
 async def _steps(client: Base, request: DeployRequest, listener: Listener, hint: Hint) -> ModelInfo:

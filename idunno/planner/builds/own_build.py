@@ -15,7 +15,7 @@ from idunno.base.text import some_of
 from idunno.models.hosted.variables import expanded
 from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects.commands import recipes_in
-from idunno.planner.projects.folder import Folder, joined, parents
+from idunno.planner.projects.folder import Folder, folder_at, joined, parents
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe, of_dockerfile
 from idunno.planner.starts.services import recipes_in as services_in
@@ -49,7 +49,7 @@ class OwnBuild:
 
 def own_build(path: Path, options: ProjectOptions) -> OwnBuild:
     """`path`: a folder, or a Dockerfile. Raises InvalidArgument, OSError."""
-    folder = Folder(path if path.is_dir() else _project_of(path))
+    folder = folder_at(path if path.is_dir() else _project_of(path))
     recipes = recipes_in(folder)
     if not path.is_dir():
         return _build_of(folder, Path(os.path.relpath(path, folder.root)).as_posix(), recipes)

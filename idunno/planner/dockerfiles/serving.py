@@ -21,7 +21,7 @@ from idunno.planner.projects import apps, own_servers, scripts, starting
 from idunno.planner.projects.apps import ASIDE, App
 from idunno.planner.projects.commands import GUNICORN_CONFIG, commands_of, recipes_in, steps_of
 from idunno.planner.projects.declarations import Declarations
-from idunno.planner.projects.folder import Folder, joined, parents
+from idunno.planner.projects.folder import TESTS, Folder, joined, parents
 from idunno.planner.projects.own_servers import OwnServer
 from idunno.planner.projects.saved_models import SHOWN_MAX
 from idunno.planner.projects.web_app import launch_of
@@ -131,7 +131,7 @@ def _discovered(project: Project) -> Serving:
 
 def _unparsed_apps(folder: Folder) -> Iterator[App]:
     """The container may have a newer Python than the one that reads the code."""
-    for name in folder.invalid:
+    for name in (one for one in folder.invalid if not TESTS.search(one)):
         yield from (App(name, variable) for variable in _MAKES_APP.findall(folder.text(name)))
 
 

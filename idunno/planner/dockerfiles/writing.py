@@ -27,7 +27,7 @@ from idunno.planner.dockerfiles.serving import Serving, choose_serving
 from idunno.planner.dockerfiles.syntax import APP, in_app
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.projects.commands import recipes_in
-from idunno.planner.projects.folder import Folder, joined, parents
+from idunno.planner.projects.folder import folder_at, joined, parents
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import programs
 from idunno.planner.starts.run_settings import RunSettings
@@ -67,7 +67,7 @@ def write_dockerfile(
     """`context`: the size of each file that the build gets; by default, all that are not hidden.
 
     Raises InvalidArgument, OSError."""
-    scanned = Folder(folder)
+    scanned = folder_at(folder)
     scanned.check_complete()
     if context is None:
         context = {name: path.stat().st_size for name, path in scanned.files.items()}

@@ -17,6 +17,7 @@ from idunno.models.kinds.contents import head
 from idunno.planner.projects import scripts
 from idunno.planner.projects.commands import Command, commands_in
 from idunno.planner.projects.folder import TESTS, TEXT_BYTES_MAX, Folder, joined
+from idunno.planner.projects.survey import per_folder
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.servers import PYTHON
 
@@ -59,13 +60,10 @@ def may_have_app(module: Path) -> bool:
     return bool(re.search(signs, head(module, TEXT_BYTES_MAX)))
 
 
+@per_folder
 def apps_in(folder: Folder, env: Mapping[str, str]) -> list[App]:
     """`env`: the deployer's variables, which a command may read."""
-    names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
-    names = sorted((name for name in names if _MENTION.search(folder.text(name))), key=lambda name: name.count("/"))
-    factories, instances, found = set[str](), set[str](), list[App]()
-    for _ in range(3):  # a class, its factory and the app may each have their own module
-        found = [app for name in names for app in _Module(name, folder.tree(name), factories, instances).apps()]
+    found = _defined_apps(folder)
     started: dict[tuple[str, str], App] = {}
     used: list[Recipe] = []
     for command in commands_in(folder, env):
@@ -78,6 +76,16 @@ def apps_in(folder: Folder, env: Mapping[str, str]) -> list[App]:
     files = {file for file, _ in started}
     every = [*started.values(), *(app for app in found if app.file not in files)]
     return (every or [App(script, "") for script in scripts.launchers(folder)])[:APPS_MAX]
+
+
+@per_folder
+def _defined_apps(folder: Folder) -> list[App]:
+    names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
+    names = sorted((name for name in names if _MENTION.search(folder.text(name))), key=lambda name: name.count("/"))
+    factories, instances, found = set[str](), set[str](), list[App]()
+    for _ in range(3):  # a class, its factory and the app may each have their own module
+        found = [app for name in names for app in _Module(name, folder.tree(name), factories, instances).apps()]
+    return found
 
 
 def _started_by(folder: Folder, command: Command, found: Sequence[App]) -> list[App]:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from idunno.planner.projects.folder import TESTS, Folder, joined, parents
+from idunno.planner.projects.survey import per_folder
 from idunno.planner.starts import recipes, servers, services
 from idunno.planner.starts.python_code import gunicorn_options
 from idunno.planner.starts.recipes import Recipe
@@ -70,6 +71,7 @@ class Command:
         )
 
 
+@per_folder
 def recipes_in(folder: Folder) -> list[Recipe]:
     """A start script comes last, since another file may say how it is called."""
     declared, scripts = list[Recipe](), list[Recipe]()

@@ -6,7 +6,7 @@ import ast
 import os
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
@@ -18,12 +18,15 @@ from idunno.models.kinds.code_paths import nodes
 from idunno.models.kinds.files import is_included
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.newer_syntax import parse_any
+from idunno.planner.projects.survey import per_folder, scanned_once
 
 SCANNED_MAX: Final = 200_000
 """A project may hold the images that its model was trained on."""
 TEXT_BYTES_MAX: Final = 1024 * 1024
 PARSED_BYTES_MAX: Final = 8 * TEXT_BYTES_MAX
 """Of all sources together. A syntax tree takes about 50 times the memory of its text."""
+KEPT_CHARACTERS_MAX: Final = 32 * TEXT_BYTES_MAX
+"""Of all texts together. Further ones are read each time."""
 TESTS: Final = re.compile(r"(?i)(^|/)((\w+[_-])?tests?/|(test_[^/]*|[^/]*_test|tests?|conftest)\.py$)")
 HIDDEN: Final = "hidden"
 _OF_AN_ENVIRONMENT: Final = ("pyvenv.cfg", "conda-meta", "bin/activate", "Scripts/activate")
@@ -49,8 +52,11 @@ class Folder:
         """Why a file is not in `files`, or a folder was not entered. Its name ends with "/"."""
         self.invalid: dict[str, str] = {}
         """Why `tree` could not parse a module."""
+        self.facts: dict[Hashable, object] = {}
+        """The results of `per_folder` functions."""
+        self._texts: dict[str, str] = {}
         self._trees: dict[str, ast.Module] = {}
-        self._parsed_bytes = self._scanned = 0
+        self._kept_characters = self._parsed_bytes = self._scanned = 0
         for top, folders, names in os.walk(root, followlinks=True):
             self._scanned += len(folders) + len(names)
             if self._scanned > SCANNED_MAX:
@@ -89,6 +95,15 @@ class Folder:
 
     def text(self, name: str) -> str:
         """The beginning of a file, whatever its encoding is."""
+        if name in self._texts:
+            return self._texts[name]
+        text = self._read(name)
+        if self._kept_characters + len(text) <= KEPT_CHARACTERS_MAX:
+            self._kept_characters += len(text)
+            self._texts[name] = text
+        return text
+
+    def _read(self, name: str) -> str:
         with (self.root / name).open("rb") as file:
             content = file.read(TEXT_BYTES_MAX)
         with suppress(UnicodeDecodeError):
@@ -121,10 +136,15 @@ class Folder:
 
     def imported(self, entry: str) -> tuple[list[str], list[Import]]:
         """The modules that importing `entry` runs, and the imports among them."""
+        modules, needs = self._imported(entry)
+        return list(modules), list(needs)
+
+    @per_folder
+    def _imported(self, entry: str) -> tuple[list[str], list[Import]]:
         modules, needs = [entry], []
         roots = [*parents(entry), *(joined(one, "src") for one in parents(entry))]
         for name in modules:  # grows during the loop
-            for level, module, members in _imports(self.any_tree(name)):
+            for level, module, members in self._imports_of(name):
                 for root in parents(name)[level - 1 : level] if level else roots:
                     path = joined(root, module)
                     found = [self.module(one) for one in (path, *(joined(path, member) for member in members))]
@@ -135,6 +155,15 @@ class Folder:
                         modules += [one for one in dict.fromkeys(found) if one and one not in modules]
                         break
         return modules, needs
+
+    @per_folder
+    def _imports_of(self, name: str) -> list[tuple[int, str, list[str]]]:
+        return list(_imports(self.any_tree(name)))
+
+
+def folder_at(root: Path) -> Folder:
+    """The one that all plans of this deploy share. Raises InvalidArgument, OSError."""
+    return scanned_once(Folder, root)
 
 
 def joined(*parts: str) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from idunno.planner.projects.folder import TESTS, Folder, joined, parents
+from idunno.planner.projects.survey import per_folder
 from idunno.planner.starts.python_code import main_block, names_in, server_calls
 
 _IMPORTS_BY_NAME: Final = re.compile(
@@ -55,6 +56,7 @@ def modules_named(folder: Folder, roots: Iterable[str], word: str, *, whole: boo
             yield from (name for name in inside if not TESTS.search(name))
 
 
+@per_folder
 def run_calls(folder: Folder, script: str) -> list[tuple[str, ast.Call]]:
     """The calls by which a script starts a server that idunno supports, each with its module."""
     app_names = _app_names(folder, folder.imported(script)[0])
@@ -85,6 +87,7 @@ def launchers(folder: Folder) -> list[str]:
     return [name for name in possible_launchers(folder) if run_calls(folder, name)]
 
 
+@per_folder
 def possible_launchers(folder: Folder) -> list[str]:
     names = (name for name in folder.files if name.endswith(".py") and not TESTS.search(name))
     signs = re.compile(r"(?i)\b(run\w*|serve\w*|\w+server|listen)\(")
