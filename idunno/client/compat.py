@@ -21,7 +21,7 @@ from idunno.features.locations.api import LOCATIONS, LocationList
 from idunno.features.owners.api import DEPARTURE, Departure
 from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.jobs.pipeline import Pipeline
-from idunno.models import requirements
+from idunno.models import findings, requirements
 from idunno.models.requirements.install_options import OPTIONS_SINCE
 from idunno.models.requirements.lines import name_of
 from idunno.scheduler.api.applications import (
@@ -127,7 +127,7 @@ async def with_installable_lock(client: Base, found: FoundModel) -> FoundModel:
     pins = made_file(REQUIREMENTS, await asyncio.to_thread(_only_versions, stored))
     files = [pins if file.name == REQUIREMENTS else file for file in found.files]
     warning = f"the versions of {lock.name} are installed without its hashes: deploy again after `idunno upgrade`"
-    return dataclasses.replace(found, files=files, warnings=[warning, *found.warnings])
+    return dataclasses.replace(found, files=files, findings=[findings.Finding.plain(warning), *found.findings])
 
 
 def _only_versions(stored: StoredRequirements) -> bytes:

@@ -1,15 +1,17 @@
 # What a plan or a run has found out about a project, and what would remedy it.
 #
 # Rule 1: code decides by a finding's kind, subject and remedy. Its text is only shown.
-# Rule 2: findings cross the wire. So a kind or a gain may be one that this release does not know.
+# Rule 2: findings cross the wire. So a kind or a gain may be one that this release does not know,
+#         and their values must not be reworded.
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import one_line
 
 
 class Kind(StrEnum):
@@ -83,6 +85,7 @@ class Offer(msgspec.Struct, frozen=True, omit_defaults=True):
     web: str = ""
     env_file: str = ""
     relax: bool = False
+    container: bool | None = None
 
 
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -98,7 +101,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def __str__(self) -> str:
         sentence = f"{self.file}: {self.text}" if self.file else self.text
-        return "\n\n".join(filter(None, [sentence, commands_of(self.offers)]))
+        return "\n\n".join(filter(None, [sentence, offered_commands(self.offers)]))
 
     @property
     def public(self) -> Finding:
@@ -110,6 +113,18 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     def plain(cls, text: str, file: str = "") -> Finding:
         """One that no option remedies."""
         return cls(Kind.OTHER, file, text)
+
+    @classmethod
+    def outside_container(cls, gain: Gain, text: str, file: str = "", kind: Kind = Kind.OTHER) -> Finding:
+        """One that a container would end."""
+        return cls(kind, file, text, Remedy(container=gain))
+
+    def on_one_line(self) -> Finding:
+        """With a sentence that is printable, and not too long."""
+        start = f"{self.file}: " if self.file else ""
+        text = one_line(start + self.text).removeprefix(start)
+        public_text = self.public_text and one_line(start + self.public_text).removeprefix(start)
+        return msgspec.structs.replace(self, text=text, public_text=public_text)
 
 
 class Refusal(InvalidArgument):
@@ -125,7 +140,11 @@ class Refusal(InvalidArgument):
 
     @classmethod
     def outside_container(cls, gain: Gain, text: str) -> Refusal:
-        return cls.of(Finding(Kind.OTHER, "", text, Remedy(container=gain)))
+        return cls.of(Finding.outside_container(gain, text))
+
+    @classmethod
+    def offering(cls, text: str, offers: Iterable[Offer]) -> Refusal:
+        return cls.of(Finding(Kind.OTHER, "", text, offers=tuple(offers)))
 
 
 def findings_of(error: BaseException) -> Sequence[Finding]:
@@ -133,5 +152,9 @@ def findings_of(error: BaseException) -> Sequence[Finding]:
     return getattr(error, "findings", ())
 
 
-def commands_of(offers: Sequence[Offer]) -> str:
+def offered_commands(offers: Sequence[Offer]) -> str:
     return "\n".join(offer.command for offer in offers)
+
+
+def offers_in(findings: Iterable[Finding]) -> list[Offer]:
+    return [offer for finding in findings for offer in finding.offers]

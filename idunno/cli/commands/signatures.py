@@ -39,6 +39,7 @@ from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import BUILT_IN, kind
 from idunno.models.signature import COMPILED, DEFAULT, IMAGE, ImagePreprocessing, TensorSpec, call_timeout_s
+from idunno.planner.compat import stored_findings
 from idunno.planner.runs.supplied import unsupplied
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import ModelInfo
@@ -68,8 +69,8 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         settings = (await cluster.config(found.model)).settings if config else []
         found = msgspec.structs.replace(
             found,
-            differences=tuple(unsupplied(found.differences, config, found.model)),
-            warnings=tuple(unsupplied(found.warnings, config, found.model)),
+            differences=tuple(map(str, unsupplied(stored_findings(found.differences), config, found.model))),
+            warnings=tuple(map(str, unsupplied(stored_findings(found.warnings), config, found.model))),
         )
         may_differ = found.in_place or found.execution.startswith(COMPILED)
         by_worker = (await cluster.status()).mismatched if may_differ else {}

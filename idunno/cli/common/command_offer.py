@@ -14,7 +14,7 @@ from idunno.cli.common.running import can_ask, note, report_failure, work
 
 if TYPE_CHECKING:
     from idunno.client.deploy.hint import Hint
-    from idunno.planner.builds.whole_command import WholeCommand
+    from idunno.planner.advice.whole_command import WholeCommand
     from idunno.planner.runs.options import ProjectOptions
 
 
@@ -51,10 +51,11 @@ def offering_command(command: Callable[..., None]) -> Callable[..., None]:
 def late_hint(refusals: Collection[str]) -> str:
     """The hint for what the sandbox has refused after the deploy, if it has given none."""
     from idunno.client.deploy.hint import HINTS
+    from idunno.planner.compat import findings_in
 
     if not (refusals and (hints := HINTS.get())):
         return ""
-    hints[-1].messages.extend(refusals)
+    hints[-1].observed.extend(findings_in("\n".join(refusals)))
     return hints[-1].text()
 
 

@@ -128,8 +128,7 @@ def dry_run(
     except InvalidArgument as error:
         hint.add_to(error)
         raise
-    hint.messages.extend(plan.notes)
-    warnings = list(map(hint.hear, [*hint.read(found), *plan.warnings]))
+    warnings = list(map(hint.completed, [*hint.read(found), *plan.warnings]))
     return replace(plan, warnings=warnings, hint=hint.text())
 
 
@@ -195,7 +194,8 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
     choice = replicas.choice_for(spec)
 
     files = {file.name: file.size for file in found.files}
-    notes, warnings = list(found.notes), [*found.other_pythons, *unsupplied(found.warnings, spec.config, model)]
+    notes = list(found.notes)
+    warnings = [*found.other_pythons, *map(str, unsupplied(found.findings, spec.config, model))]
     if spec.config:
         notes.append(settings_note(model, spec))
     if choice.note:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import re
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
@@ -17,30 +16,27 @@ from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
 from idunno.client.connection.base import Base, log
 from idunno.client.deploy.container_choice import choose_container, path_of
 from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.models.findings import Finding, Offer, findings_of, offers_in
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
 from idunno.models.kinds import FoundModel
 from idunno.planner.builds.places import is_image
-from idunno.planner.runs import remedies
 from idunno.planner.runs.supplied import with_name
 
 if TYPE_CHECKING:  # these would slow other commands
-    from idunno.planner.builds.attempts import Attempt
-    from idunno.planner.builds.whole_command import WholeCommand
+    from idunno.planner.advice.attempts import Attempt
+    from idunno.planner.advice.whole_command import WholeCommand
 
-MESSAGES_MAX: Final = 500
+FINDINGS_MAX: Final = 500
 HINTS: ContextVar[list[Hint] | None] = ContextVar("hints", default=None)
 """A command that offers to run a suggestion collects the hints of its deploys here."""
 IS_TRIAL: ContextVar[bool] = ContextVar("is_trial", default=False)
 """A temporary node has no use for a volume, and no target for a link."""
-_ANY_DATABASE: Final = "warning: each process has its own "
-"""A worker says so also of one that is only read, whose next version a volume would hide."""
-_COMMAND: Final = re.compile(r"(?m)^  idunno deploy .*")
 
 
 class Hint:
-    """The messages of one deploy, and the command that follows from them. Its methods read the
+    """The findings of one deploy, and the command that follows from them. Its methods read the
     project. `may_read`: False in a node, which must not follow the paths in an upload."""
 
     def __init__(self, request: DeployRequest, *, may_read: bool = True) -> None:
@@ -52,7 +48,8 @@ class Hint:
         has_second_process = request.counts.ask_for_several or request.rollout.is_trial
         self._allows_volume = not (IS_TRIAL.get() or has_second_process or request.rollout.strict)
         self._attempt: Attempt | None = None
-        self.messages = deque[str](maxlen=MESSAGES_MAX)
+        self.observed = deque[Finding](maxlen=FINDINGS_MAX)
+        """What its run and its error have shown."""
         self.choices: Sequence[WholeCommand] = ()
         """The commands that `text` has given."""
 
@@ -68,35 +65,32 @@ class Hint:
 
     def read(self, found: FoundModel) -> list[str]:
         """Returns the warnings on what its code needs."""
-        if not (found.warnings or any(file.name.endswith(".py") for file in found.files) or self._options.container):
+        if not (found.findings or any(file.name.endswith(".py") for file in found.files) or self._options.container):
             self.is_on = False
         if not self.is_on:
             return []
-        from idunno.planner.builds.attempts import plan_attempt
+        from idunno.planner.advice.attempts import plan_attempt
 
         with _optional():
             self._attempt = plan_attempt(self._options, found)
-        return _shown(self._attempt.needs) if self._attempt else []
+        return _shown(self._attempt.guesses) if self._attempt else []
 
-    def hear(self, message: str) -> str:
-        """Returns the message to show."""
-        if not message.startswith(_ANY_DATABASE):
-            self.messages.append(message)
-        return self._completed(with_name(message, self._options.model))
+    def completed(self, message: str) -> str:
+        """The message to show, with all that is lacking in each command that it offers."""
+        lines = with_name(message, self._options.model).split("\n")
+        offers = {offer.command: offer for offer in offers_in(self._findings())} if self.is_on else {}
+        return "\n".join(self._whole(offers[line]) if line in offers else line for line in lines)
 
-    def _completed(self, message: str) -> str:
-        """The message, with all that is lacking in each command that it offers."""
-        if not self.is_on or not _COMMAND.search(message):
-            return message
-        from idunno.planner.builds.whole_command import completed_line
+    def _whole(self, offer: Offer) -> str:
+        from idunno.planner.advice.whole_command import completed_offer
 
-        def whole(line: re.Match[str]) -> str:
-            commands = []
-            with _optional():
-                commands = self._allowed(completed_line(line[0], self._own()))
-            return _lines(commands) or line[0]
+        commands = []
+        with _optional():
+            commands = self._allowed(completed_offer(offer, self._own()))
+        return _lines(commands) or offer.command
 
-        return _COMMAND.sub(whole, message)
+    def _findings(self) -> list[Finding]:
+        return [*(self._attempt.findings if self._attempt else ()), *self.observed]
 
     def text(self) -> str:
         """The hint, at most once; "" if no command would help."""
@@ -106,31 +100,31 @@ class Hint:
         commands = self._better_commands(own)
         if not commands:
             return ""
-        needs = dict.fromkeys(text for one in commands for text in _shown(one.needs) if text not in own.needs)
-        lines = [f"warning: {text}" for text in needs]
+        guesses = [guess for one in commands for guess in one.guesses if guess not in own.guesses]
+        lines = [f"warning: {text}" for text in dict.fromkeys(_shown(guesses))]
         if self._is_declared:
             how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
             return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
         self.choices = commands
-        instead = ". For that, run this instead" if any(map(_COMMAND.search, self.messages)) else ""
+        instead = ". For that, run this instead" if offers_in(own.findings) else ""
         return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", _lines(commands)])
 
     def add_to(self, error: IdunnoError) -> None:
-        self.messages.extend([str(error), *getattr(error, "__notes__", ())])
-        message = "\n\n".join(filter(None, [self._completed(str(error)), self.text()]))
+        self.observed.extend(findings_of(error))
+        message = "\n\n".join(filter(None, [self.completed(str(error)), self.text()]))
         if message != str(error):
             error.args = (message,)
 
     def _own(self) -> Attempt:
-        from idunno.planner.builds.attempts import Attempt
+        from idunno.planner.advice.attempts import Attempt
 
-        return replace(self._attempt or Attempt(self._options), messages=list(self.messages))
+        return replace(self._attempt or Attempt(self._options), findings=self._findings())
 
     def _better_commands(self, own: Attempt) -> list[WholeCommand]:
         """A command that another message has offered is complete, unless a container is better."""
-        from idunno.planner.builds.whole_command import whole_commands
+        from idunno.planner.advice.whole_command import whole_commands
 
-        is_offered = any(map(_COMMAND.search, self.messages))
+        is_offered = bool(offers_in(own.findings))
         commands = []
         with _optional():
             commands = self._allowed(whole_commands(own))
@@ -177,8 +171,8 @@ def _lines(commands: Sequence[WholeCommand]) -> str:
     return "\n".join(line for one in commands for line in one.lines())
 
 
-def _shown(needs: Sequence[str]) -> list[str]:
-    return [text for text in needs if not (IS_TRIAL.get() and remedies.options_in([text]).volumes)]
+def _shown(guesses: Sequence[Finding]) -> list[str]:
+    return [str(one) for one in guesses if not (IS_TRIAL.get() and one.remedy.volumes)]
 
 
 @contextmanager

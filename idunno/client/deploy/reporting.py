@@ -41,8 +41,8 @@ async def report_version(
     signature = await stored_signature(client, model, info.version, deadline)
     if signature is not None:
         for text in deploy_notices(model, signature):
-            listener.warn(text)
-    await warn_of_refusals(client, model, info.version, listener.warn)
+            listener.relay(text)
+    await warn_of_refusals(client, model, info.version, listener.relay)
     if text := await machines.gpu_warning(client, info, deadline):
         listener.warn(text)
 
@@ -57,6 +57,8 @@ async def report_version(
         listener.inform(_health_notice(info, plan.spec) or text)
 
     for text in await last_warnings(client, plan.source.found, signature):
+        if text not in plan.source.found.warnings:
+            listener.observe(text)
         gap = "\n" if "\n" in text else ""
         listener.warn(f"warning: {text}{gap}")
 

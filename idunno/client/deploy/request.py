@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from idunno.client.connection.base import log
 from idunno.client.sources.provenance import Resolved
+from idunno.models.findings import Finding
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.repositories import Choices
@@ -68,10 +69,23 @@ class Listener:
     progress: Callable[[ModelInfo], None] | None = None
     confirm_dropped: Callable[[], None] | None = None  # after the warning on dropped flags; it raises to refuse
     building: Callable[[str], None] | None = None  # gets the newest line of an engine, and "" at its end
-    overheard: Callable[[str], str] = lambda text: text  # gets every notice first, and may complete it
+    completed: Callable[[str], str] = lambda text: text  # completes the commands in a notice
+    found: Callable[[Finding], None] = lambda finding: None  # gets what the run shows, for the hint
 
     def inform(self, text: str) -> None:
-        (self.told or log.info)(self.overheard(text))
+        (self.told or log.info)(self.completed(text))
 
     def warn(self, text: str) -> None:
-        (self.told or log.warning)(self.overheard(text))
+        (self.told or log.warning)(self.completed(text))
+
+    def observe(self, text: str) -> None:
+        """Take the findings in a worker's text."""
+        from idunno.planner.compat import findings_in  # it would slow other commands
+
+        for finding in findings_in(text):
+            self.found(finding)
+
+    def relay(self, text: str) -> None:
+        """Pass on a worker's warning."""
+        self.observe(text)
+        self.warn(text)

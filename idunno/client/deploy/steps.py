@@ -30,7 +30,8 @@ async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -
             listener.warn(kept)
         hint = Hint(request, may_read=client._may_build)
         async with hinting(client, hint, request, listener):
-            return await _steps(client, request, replace(listener, overheard=hint.hear), hint)
+            with_hint = replace(listener, completed=hint.completed, found=hint.observed.append)
+            return await _steps(client, request, with_hint, hint)
 
 
 async def _steps(client: Base, request: DeployRequest, listener: Listener, hint: Hint) -> ModelInfo:

@@ -69,7 +69,7 @@ async def submit_version(
     try:
         owner = await owner_of(client, model)
         if owner:
-            await warn_of_changed_files(client, model, listener.warn)
+            await warn_of_changed_files(client, model, listener.relay)
         info = await client._call(DEPLOY_GUARDED if message.strict or message.rule else DEPLOY, message, deadline)
     except IdunnoError as error:
         await discard_model(client, upload.files, error)

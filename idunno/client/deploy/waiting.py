@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -18,6 +18,7 @@ from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client.gate import Gate
 from idunno.features.refusals.client import warn_of_refusals
 from idunno.models.fetched.record import FETCHED_FOLDER
+from idunno.models.findings import Finding, Kind, Offer, offered_commands, offers_in
 from idunno.models.kinds import FoundModel
 from idunno.planner.builds.places import IMAGE, archive_in, is_image
 from idunno.planner.runs.options import ProjectOptions
@@ -39,17 +40,19 @@ async def await_version(
     model, version, source = plan.request.model, submitted.info.version, plan.source
     gate = Gate(client, model, version, deadline)
     told = source.found.notes
-    async with reporting_setup(client.session, model, version, deadline, listener.inform, listener.warn, told):
+    async with reporting_setup(client.session, model, version, deadline, listener.inform, listener.relay, told):
         deployed = until_deployed(client, submitted.info, deadline, listener.progress, submitted.message)
         try:
             info = await (gate.during(deployed, source.checks) if source.checks else deployed)
         except IdunnoError as error:
             if isinstance(error, ModelFailed):
-                await warn_of_refusals(client, model, version, listener.warn, error)
-                explain_failure(error, source.found, source.project)
+                await warn_of_refusals(client, model, version, listener.relay, error)
+                listener.observe("\n".join([str(error), *getattr(error, "__notes__", ())]))
+                offers = explain_failure(error, source.found, source.project)
+                listener.found(Finding(Kind.FAILED_LOAD, "", "", offers=offers))
             if gate.signature is not None:  # a refused version stores none, but its warnings may name the cause
                 for text in deploy_notices(model, gate.signature):
-                    listener.warn(text)
+                    listener.relay(text)
             raise
     if info.version != version:
         listener.inform(f"version {version} gave way to version {info.version}, which has the same content and options")
@@ -114,22 +117,31 @@ async def _is_repeated_by(client: Base, sent: DeployModel, version: int) -> bool
     )
 
 
-def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> None:
-    """Add what the version lacked to the error, and end it with the command to try next."""
+def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> tuple[Offer, ...]:
+    """Add what the version lacked to the error, and the deploys to try next, which it returns."""
+    from idunno.planner.compat import findings_in  # it would slow other commands
+
     pythons = [text for text in found.other_pythons if text not in str(error)]
     lines = [f"warning: {text}" for text in (*pythons, *found.warnings)]
     if is_image(project.path) and "model.toml" in str(error):
         lines.insert(0, _place_of_toml(project.path))
-    project = replace(project, env_file=project.env_file or found.unused_env_file)
-    relaxed = project.relaxed(str(error), found.app_commands)
-    if relaxed and found.app_commands:
-        lines = [line.replace(found.app_commands, relaxed) for line in lines]
-    elif relaxed:
-        lines.append(relaxed)
-    elif found.unused_env_file and not found.app_commands:
-        lines.append(project.deploy_command())
+    offers = _next_deploys(found, project, findings_in(str(error)))
+    if offers and found.app_commands:
+        lines = [line.replace(found.app_commands, offered_commands(offers)) for line in lines]
+    elif offers:
+        lines.append(offered_commands(offers))
     if lines:
         error.args = ("\n".join([str(error), "", *lines]),)
+    return offers
+
+
+def _next_deploys(found: FoundModel, project: ProjectOptions, causes: Sequence[Finding]) -> tuple[Offer, ...]:
+    project = replace(project, env_file=project.env_file or found.unused_env_file)
+    apps = list(map(project.taking, offers_in(found.findings)))
+    may_relax = project.path and not (project.relax or project.container)
+    if may_relax and any(one.remedy.relax for one in causes):
+        return tuple(replace(one, relax=True).offer() for one in apps or [project])
+    return (project.offer(),) if found.unused_env_file and not apps else ()
 
 
 def _place_of_toml(image: str) -> str:

@@ -18,6 +18,7 @@ from idunno.models.fetched.layers import digests_of, with_fetched_layers
 from idunno.models.fetched.record import FETCHED_SINCE, INDEX_PATH, PROJECT, Index, index_in
 from idunno.models.fetched.selection import folders_above
 from idunno.models.fetched.staleness import app_files
+from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
@@ -32,7 +33,7 @@ def with_files(project: Project, fetched: FetchedFiles, scratch: Path) -> FoundM
     found = replace(found, fetched=fetched, machine_version=max(found.machine_version, FETCHED_SINCE))
     if found.image is None:
         _check_kinds(project, index)
-        return replace(found, warnings=unfetched(found.warnings, index.files))
+        return replace(found, findings=unfetched(found.findings, index.files))
     if set(index.archives) <= set(digests_of(found.image.config_bytes)):  # it is an export, or there are none
         return replace(found, fetched=FetchedFiles(index))
 
@@ -75,13 +76,15 @@ def _why_outdated(project: Project, index: Index) -> str:
     return f"{some_of(made, 3)} may be out of date after the change of {some_of(changed, 3)}" if changed else ""
 
 
-def reuse_warnings(project: Project, index: Index) -> Iterator[str]:
+def reuse_warnings(project: Project, index: Index) -> Iterator[Finding]:
     if why := _why_outdated(project, index):
-        yield f"the fetched {why}: if one depends on the other, deploy with `--fetch`"
+        text = f"the fetched {why}: if one depends on the other, deploy with `--fetch`"
+        yield Finding(Kind.OTHER, "", text, Remedy(fetch=True))
     if new := new_downloads(project, index):
-        yield f"the code now downloads {some_of(new, 3)}, which was not fetched: add `--fetch`"
+        text = f"the code now downloads {some_of(new, 3)}, which was not fetched: add `--fetch`"
+        yield Finding(Kind.OTHER, "", text, Remedy(fetch=True))
     if own := [listing.shown(path, index) for path in sorted(_own_files(project) & index.files.keys())]:
-        yield f"the project now has its own {some_of(own, 3)}, which replaces the fetched one"
+        yield Finding.plain(f"the project now has its own {some_of(own, 3)}, which replaces the fetched one")
 
 
 def exported_files(folder: Path) -> FetchedFiles:

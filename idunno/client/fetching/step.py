@@ -16,6 +16,7 @@ from idunno.client.fetching.reusing import exported_files, new_downloads, reuse_
 from idunno.models.fetched.archives import FetchedFiles
 from idunno.models.fetched.fitting import Misfit, hash_of
 from idunno.models.fetched.listing import amount
+from idunno.models.findings import Finding
 from idunno.models.kinds import FoundModel
 
 
@@ -54,8 +55,8 @@ class FetchStep:
             raise misfit.refusal() from None
         if kept is None:
             return replace(found, notes=[*found.notes, *self._planned_start()])
-        notes, warnings = [*found.notes, self._note(kept)], [*found.warnings, *self._warnings(kept)]
-        return replace(found, notes=notes, warnings=warnings, fetched=kept)
+        notes, findings = [*found.notes, self._note(kept)], [*found.findings, *self._warnings(kept)]
+        return replace(found, notes=notes, findings=findings, fetched=kept)
 
     def _kept(self) -> FetchedFiles | None:
         """Those that need no start. Raises Misfit."""
@@ -80,7 +81,7 @@ class FetchStep:
         how = "`deploy --fetch` renews them, and `--no-fetch` drops them"
         return f"it keeps the fetched files of version {self.earlier.version}: {amount(kept.index)}; {how}"
 
-    def _warnings(self, kept: FetchedFiles) -> list[str]:
+    def _warnings(self, kept: FetchedFiles) -> list[Finding]:
         return [] if self.export else list(reuse_warnings(self.project, kept.index))
 
     def _planned_start(self) -> Iterator[str]:

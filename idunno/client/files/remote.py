@@ -8,6 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from idunno.base.errors import InvalidArgument
 from idunno.connectors.registry import connector_of
 from idunno.models.hosted.web import WEB
@@ -38,5 +40,6 @@ def as_remote(found: FoundModel, path: Path, folder: Path, shown: str) -> FoundM
     InvalidArgument."""
     if found.runtime == WEB and path.is_file():  # its templates were not fetched
         raise InvalidArgument(f"{path} is a web app: deploy its project's folder")
-    notes, warnings = ([text.replace(str(folder), shown) for text in texts] for texts in (found.notes, found.warnings))
-    return replace(found, notes=notes, warnings=warnings)
+    notes = [text.replace(str(folder), shown) for text in found.notes]
+    findings = [msgspec.structs.replace(one, text=one.text.replace(str(folder), shown)) for one in found.findings]
+    return replace(found, notes=notes, findings=findings)

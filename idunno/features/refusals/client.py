@@ -14,13 +14,14 @@ from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base
 from idunno.client.serving.stored import serving_flags, serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
+from idunno.models.findings import Gain
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.changed_files import how_to_keep, listed
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
+from idunno.planner.compat import findings_in
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.runs.remedies import LINKS, PROGRAMS, lacks_in, options_in
 from idunno.scheduler.api.calls import ByModel
 
 log = logging.getLogger("idunno.client")
@@ -79,24 +80,25 @@ async def command_advice(
     client: Base, model: str, warnings: Sequence[str], config: ModelConfig, *, is_app: bool
 ) -> list[str]:
     """The lines with one command for all that the warnings ask for, if that takes a deploy."""
-    wanted = options_in(warnings)
-    gains = sorted({one.what for one in lacks_in(warnings)} & {PROGRAMS, LINKS})
+    findings = findings_in("\n".join(warnings))
+    needs_fetch = any(one.remedy.fetch for one in findings)
+    gains = sorted({one.remedy.container for one in findings} & {Gain.PROGRAMS, Gain.LINKS})
     needs_container = is_app and bool(gains)
-    if not (needs_container or wanted.fetch or wanted.ports):
+    if not (needs_container or needs_fetch or any(one.remedy.ports for one in findings)):
         return []
     if (stored := await serving_version(client, model)) is None:
         return []
     # These would slow other commands.
-    from idunno.planner.builds.attempts import Attempt
-    from idunno.planner.builds.whole_command import completed
+    from idunno.planner.advice.attempts import Attempt
+    from idunno.planner.advice.whole_command import completed
 
     spec = await stored_spec(client, stored, NO_CONFIG)
     files = {file.path for file in stored.files}
     options = stored_options(model, spec.launch, spec.flags.access, files, in_container=needs_container)
     serving = serving_flags(stored, spec.launch, with_counts=not config.volumes)
-    command = completed(Attempt(replace(options, config=config, serving=serving), messages=warnings))
+    command = completed(Attempt(replace(options, config=config, serving=serving), findings=findings))
     gain = f"In a container, it gets {' and '.join(gains)}. " if needs_container else ""
-    warm = " with a `--warm` request that starts the download" if wanted.fetch else ""
+    warm = " with a `--warm` request that starts the download" if needs_fetch else ""
     return [f"{gain}In its project's folder, run this{warm}:", *command.lines()]
 
 

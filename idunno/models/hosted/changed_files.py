@@ -92,12 +92,17 @@ def _belongs_to(path: str, database: str) -> bool:
     return database_of(path) == database or bool(is_collection)
 
 
-def _command_to_keep(model: str, paths: Iterable[str]) -> str:
+def volumes_for(paths: Iterable[str]) -> tuple[str, ...]:
+    """The values of `--volume` that keep these paths, as far as that is safe."""
     chosen: list[str] = []
     for path in sorted(filter(_is_valid, paths)):  # a folder comes before its files
-        if not is_within(path, chosen):
+        if not (is_within(path, chosen) or has_companions(path)):
             chosen.append(path)
-    flags = " ".join(f"--volume {shlex.quote(path)}" for path in chosen or ["PATH"])
+    return tuple(chosen)
+
+
+def _command_to_keep(model: str, paths: Iterable[str]) -> str:
+    flags = " ".join(f"--volume {shlex.quote(path)}" for path in volumes_for(paths) or ["PATH"])
     return f"`idunno config {model} {flags}` keeps what it writes from then on"
 
 

@@ -21,6 +21,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.version import VERSION
 from idunno.models import model_toml
 from idunno.models.columns import listed
+from idunno.models.findings import Finding, Gain, Refusal, findings_of, offered_commands, offers_in
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, toml_files
 from idunno.models.kinds.folders import ENTRY, repository_at, whole, with_own_files
 from idunno.models.kinds.interface import Kind, ModelFile
@@ -73,8 +74,10 @@ class FoundModel:
     machine_version: int = 0
     left_out: Mapping[str, str] = field(default_factory=dict)
     """The reason for each file or folder of a project that is not sent."""
-    warnings: Sequence[str] = ()
+    findings: Sequence[Finding] = ()
     """What of the project the version lacks. Shown last, and in the error of a failed deploy."""
+    noted: Sequence[Finding] = ()
+    """The findings that `notes` already tell."""
     other_pythons: Sequence[str] = ()
     """The warnings about a declared Python that is not this machine's."""
     modules: Sequence[str] = ()
@@ -82,12 +85,19 @@ class FoundModel:
     installed_lists: Mapping[str, str] = field(default_factory=dict)
     """The package lists that an app's own build installs, each with the file that says so."""
     unused_env_file: Path | None = None
-    app_commands: str = ""
-    """The commands that would serve an app which this model ignores."""
     image: SavedImage | None = None
     """Of a version that runs in a container. It is stored beside `files`."""
     fetched: FetchedFiles | None = None
     """Its downloads, whether they are new or kept. They are stored beside `files` too."""
+
+    @property
+    def warnings(self) -> list[str]:
+        return list(map(str, self.findings))
+
+    @property
+    def app_commands(self) -> str:
+        """The commands that would serve an app which this model ignores."""
+        return offered_commands(offers_in(self.findings))
 
     @property
     def local(self) -> list[ModelFile]:
@@ -171,7 +181,7 @@ def find_model(path: Path, api: str = "", choices: Choices | None = None) -> Fou
         try:
             found = _selected(path, api, choices)
         except InvalidArgument as other:
-            raise InvalidArgument(f"{error}; as a Hugging Face model: {other}") from None
+            raise Refusal(f"{error}; as a Hugging Face model: {other}", *findings_of(error)) from None
         if found is None:
             raise
     if found is not None and choices:
@@ -180,8 +190,10 @@ def find_model(path: Path, api: str = "", choices: Choices | None = None) -> Fou
         found = _selected(path, api, choices)
     if found is None:
         if why := unsupported(repository_at(path), choices):
-            raise InvalidArgument("; ".join([f"{path} cannot be served as it is: {why}", *notes]))
-        raise NoSingleModel("; ".join([refusal(path), *notes]))
+            raise Refusal.outside_container(
+                Gain.OWN_SERVER, "; ".join([f"{path} cannot be served as it is: {why}", *notes])
+            )
+        raise NoSingleModel.outside_container(Gain.OWN_SERVER, "; ".join([refusal(path), *notes]))
     return found
 
 

@@ -15,6 +15,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.models import model_toml
 from idunno.models.columns import listed
+from idunno.models.findings import Gain
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.interface import Found, ModelFile
 from idunno.models.kinds.unknown import NoSingleModel
@@ -115,8 +116,9 @@ def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
     found = [one for one in found if IgnoreFile(path).sends(one.name) is not False]
     found = [one for one in found if one.stem == "model"] or found
     if len(found) > 1:
-        raise NoSingleModel(
-            f"{path} has {len(found)} models, {listed([one.name for one in found])}: deploy one of these files"
+        raise NoSingleModel.outside_container(
+            Gain.OWN_SERVER,
+            f"{path} has {len(found)} models, {listed([one.name for one in found])}: deploy one of these files",
         )
     return found[0] if found else None
 

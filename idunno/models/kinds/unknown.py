@@ -4,7 +4,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Refusal
 from idunno.models.kinds.repositories import CONFIG, Choices, Repository, config_of
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
@@ -31,7 +31,7 @@ WORKAROUNDS: Final = {
 """Advice for a file of no known kind, by its suffix."""
 
 
-class NoSingleModel(InvalidArgument):
+class NoSingleModel(Refusal):
     """A path has no model of a known kind, or several."""
 
 

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Gain, Refusal
 
 NAME: Final = "requirements.txt"
 WHEELS: Final = "wheels/"
@@ -156,11 +157,13 @@ def _requirement(line: str, number: int) -> str:
         if option in ("-r", "--requirement", "-c", "--constraint"):
             how = f", each after `{CONSTRAINT.strip()}`" if option in ("-c", "--constraint") else ""
             raise InvalidArgument(f"{where}: {option} is not supported: put the lines of that file here{how}")
-        raise InvalidArgument(f"{where}: {option} is not supported, because workers use their own index; {_INSTEAD}")
+        raise Refusal.outside_container(
+            Gain.ANY_PACKAGES, f"{where}: {option} is not supported, because workers use their own index; {_INSTEAD}"
+        )
     bare, hashes = split_hashes(line)
     package = bare.partition(";")[0].strip()
     if re.search(r"[@/\\]|^\.", package) or package.partition("[")[0].lower().endswith(_ARCHIVES):
-        raise InvalidArgument(f"{where}: a path or URL is not supported; {_INSTEAD}")
+        raise Refusal.outside_container(Gain.ANY_PACKAGES, f"{where}: a path or URL is not supported; {_INSTEAD}")
     try:
         if len(bare) > 1000 or "${" in bare:  # pip would expand the worker's environment variables
             raise InvalidRequirement

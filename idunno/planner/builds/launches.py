@@ -9,12 +9,13 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
-from idunno.base.text import one_line
+from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.hosted.variables import expanded
 from idunno.models.images.config import RunConfig
+from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.build import Build
 from idunno.planner.projects.commands import commands_of, file_of
-from idunno.planner.projects.differences import DIFFERENCES_MAX
+from idunno.planner.projects.differences import bounded, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import servers
 from idunno.planner.starts.recipes import Recipe
@@ -79,18 +80,15 @@ class ContainerStart:
                 return name.title()
         return "Gradio" if any(_IMPORTS_GRADIO.search(text) for _, text in self._modules()) else ""
 
-    def differences(self, supplied: Collection[str]) -> list[str]:
+    def differences(self, supplied: Collection[str]) -> list[Finding]:
         """One line each. Every user can read them, so they have no values. `supplied`: the names of
         the version's variables."""
         found = [*self._of_image(), *self._of_service(supplied), *self.settings.differences()]
         if self._build is not None:
-            found += self._build.project.warnings
+            found += map(Finding.plain, self._build.project.warnings)
         if self._build is not None and self._build.written is not None:
-            found += self._build.written.warnings
-        found = list(dict.fromkeys(map(one_line, found)))
-        if (more := len(found) - DIFFERENCES_MAX) > 0:
-            found[DIFFERENCES_MAX:] = [f"{more:,} more declarations of the project are not applied"]
-        return found
+            found += self._build.written.findings
+        return bounded(found)
 
     def _replacement(self) -> Words:
         if self._build is not None and self._build.written is not None:  # its CMD has `--command`
@@ -127,30 +125,39 @@ class ContainerStart:
             modules, _ = folder.imported(file)
             yield from ((name, folder.text(name)) for name in modules)
 
-    def _of_image(self) -> Iterator[str]:
+    def _of_image(self) -> Iterator[Finding]:
         source, check = self._recipe.source, self._config.healthcheck or {}
         for volume in self._config.volumes or ():
             yield self._unmounted(source, volume)
         if check.get("Test") not in (None, [], ["NONE"]):
-            yield f"{source}: HEALTHCHECK is not run: set a health path with `idunno config NAME --health PATH`"
+            text = "HEALTHCHECK is not run: set a health path with `idunno config NAME --health PATH`"
+            yield Finding(Kind.SETTING, source, text, Remedy(health_path=True))
 
-    def _unmounted(self, source: str, volume: str) -> str:
+    def _unmounted(self, source: str, volume: str) -> Finding:
         files = self._build.project.folder.files if self._build else ()
         return unmounted(source, volume, self._config.working_dir or "/", files, in_container=True)
 
-    def _of_service(self, supplied: Collection[str]) -> Iterator[str]:
+    def _of_service(self, supplied: Collection[str]) -> Iterator[Finding]:
         if (service := self._service) is None:
             return
         source = service.source
         for name, value in service.env.items():
             if name not in supplied and self.variables.get(name) != value:
-                yield f"{source}: the variable {name} is not set: if the app needs it, add `--env` or `--secret`"
+                yield _unset_variable(source, name, value)
         for file in () if self._options.env_file else service.env_files:
-            yield f"{source}: the variables in {file} are not set: add `--env-file`"
+            yield unread_env_file(source, file)
         if service.workdir not in ("/", self._recipe.workdir):
-            yield f"{source}: the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
+            text = f"the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
+            yield Finding(Kind.SETTING, source, text)
         yield from (self._unmounted(source, volume) for volume in service.volumes)
-        yield from (f"{source}: the service {name} is not started" for name in service.companions)
+        for name in service.companions:
+            yield Finding(Kind.SERVICE, source, f"the service {name} is not started", subject=name)
+
+
+def _unset_variable(source: str, name: str, value: str) -> Finding:
+    is_public = value and "$" not in value and not is_credential(name, value)
+    text = f"the variable {name} is not set: if the app needs it, add `--env` or `--secret`"
+    return Finding(Kind.VARIABLE, source, text, Remedy(env=((name, value),) if is_public else ()), name)
 
 
 def expected_config(build: Build | None) -> RunConfig:

@@ -12,6 +12,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import without_login
 from idunno.base.text import some_of
+from idunno.models.findings import Refusal
 from idunno.models.hosted.variables import expanded
 from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects.commands import recipes_in
@@ -63,8 +64,8 @@ def own_build(path: Path, options: ProjectOptions) -> OwnBuild:
         builds = [build for build in builds if not build.directory]
     if len(builds) > 1:
         paths = [os.path.join(options.path, build.dockerfile) for build in builds[:SHOWN_MAX]]
-        commands = "\n".join(replace(options, path=one).deploy_command() for one in paths)
-        raise InvalidArgument(f"{options.path} has {len(builds)} Dockerfiles: choose one\n\n{commands}")
+        offers = [replace(options, path=one).offer() for one in paths]
+        raise Refusal.offering(f"{options.path} has {len(builds)} Dockerfiles: choose one", offers)
     return builds[0]
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
+from idunno.models.findings import Refusal
 from idunno.models.kinds.files import toml_files
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.launch import Launch
@@ -110,6 +111,6 @@ def _not_a_project(file: Path, options: ProjectOptions) -> InvalidArgument:
             options = for_container(replace(options, web=file.name))
     else:
         how, options = "deploy a model file without one", replace(options, container=False)
-    return InvalidArgument(
-        f"a container is built from a folder or a Dockerfile, and {file} is neither: {how}\n\n{options.deploy_command()}"
+    return Refusal.offering(
+        f"a container is built from a folder or a Dockerfile, and {file} is neither: {how}", [options.offer()]
     )

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Finding, Gain, offers_in
 from idunno.models.known import pythons
 from idunno.models.requirements.lines import name_of
 from idunno.planner.builds.build import Build, plan_build
@@ -25,9 +26,7 @@ from idunno.planner.projects import apps, own_servers
 from idunno.planner.projects.commands import recipes_in, steps_of
 from idunno.planner.projects.find import project_of
 from idunno.planner.projects.folder import Folder
-from idunno.planner.runs import remedies
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.runs.remedies import Lack
 from idunno.planner.starts.recipes import Recipe
 
 
@@ -38,7 +37,7 @@ class Suggestion(NamedTuple):
     choices: Sequence[ProjectOptions]
 
 
-def suggest(options: ProjectOptions, lacks: Sequence[Lack]) -> Suggestion | None:
+def suggest(options: ProjectOptions, lacks: Sequence[Finding]) -> Suggestion | None:
     try:
         options = for_container(options)
         build = plan_build(Path(options.path), options, lambda name, path: "")
@@ -46,11 +45,12 @@ def suggest(options: ProjectOptions, lacks: Sequence[Lack]) -> Suggestion | None
             if not _only_lacks_command(build):
                 return None
             options = replace(options, command=_usual_command(build, options))
-        gains = [one.what for one in lacks if _is_supplied(one, build)]
-        gains = [one for one in gains if one != remedies.OWN_IMAGE] or gains  # the others say more
+        gains = [one.remedy.container for one in lacks if _is_supplied(one, build)]
+        gains = [one for one in gains if one != Gain.OWN_IMAGE] or gains  # the others say more
     except SeveralApps as error:
-        is_wanted = any(one.what == remedies.OWN_SERVER for one in lacks) and not options.web
-        return Suggestion([remedies.OWN_SERVER], error.choices) if is_wanted else None
+        is_wanted = any(one.remedy.container == Gain.OWN_SERVER for one in lacks) and not options.web
+        choices = list(map(options.taking, offers_in(error.findings)))
+        return Suggestion([Gain.OWN_SERVER], choices) if is_wanted else None
     except (InvalidArgument, OSError, RecursionError):  # rule 1: the deploy's own messages stand
         return None
     return Suggestion(list(dict.fromkeys(gains)), [options]) if gains else None
@@ -114,24 +114,24 @@ def _usual_command(build: Build, options: ProjectOptions) -> str:
     return f"cd {shlex.quote(serving.directory)} && {line}" if serving.directory else line
 
 
-def _is_supplied(lack: Lack, build: Build) -> bool:
+def _is_supplied(lack: Finding, build: Build) -> bool:
     folder = build.project.folder
-    if lack.what == remedies.NEWER_PYTHON:  # and not a typing error
+    if lack.remedy.container == Gain.NEWER_PYTHON:  # and not a typing error
         return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
-    if lack.what == remedies.OWN_IMAGE:
+    if lack.remedy.container == Gain.OWN_IMAGE:
         return build.written is None
-    if lack.what == remedies.PYTHON:
+    if lack.remedy.container == Gain.PYTHON:
         return _has_other_python(build.recipe)
-    if lack.what == remedies.IMPORTED:
-        module = re.split("[.']", lack.line.partition("No module named '")[2])[0]
+    if lack.remedy.container == Gain.IMPORTED:
+        module = lack.subject
         return MODULES.get(module, name_of(module)) in map(name_of, build.text.split())
-    declaring = [one for one in recipes_in(folder) if one.source == lack.source]
+    declaring = [one for one in recipes_in(folder) if one.source == lack.file]
     if not declaring:
         return True
     if build.written is not None:
-        return posixpath.basename(lack.source) in build.text or lack.source == build.written.source
+        return posixpath.basename(lack.file) in build.text or lack.file == build.written.source
     used = [build.recipe, *filter(None, [build.project.service])]
-    return any(one.source == lack.source for one in used) or declaring[0].kind == "script"
+    return any(one.source == lack.file for one in used) or declaring[0].kind == "script"
 
 
 def _has_other_python(recipe: Recipe) -> bool:

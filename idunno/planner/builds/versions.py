@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Finding
 from idunno.models.hosted.containers import CONTAINERS_SINCE, Container, own_architecture
 from idunno.models.hosted.web import WEB
 from idunno.models.images.archive import SavedImage
@@ -28,6 +29,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.builds.launches import ContainerStart, expected_config
 from idunno.planner.builds.plans import ContainerPlan
 from idunno.planner.builds.selection import ENV_FILE, TEMPLATE
+from idunno.planner.compat import stored_findings
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
 
@@ -54,12 +56,12 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         has_init=settings.has_init,
         shm_bytes=settings.shm_bytes,
     )
-    workers, differences = start.workers(), tuple(start.differences(_supplied(plan)))
+    workers, differences = start.workers(), start.differences(_supplied(plan))
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says
         container = replace(container, port=container.port or old.container.port)
         if not options.command:
             container = replace(container, command=old.container.command, framework=old.container.framework)
-            workers, differences = old.workers, (old.start or Start()).differences
+            workers, differences = old.workers, stored_findings((old.start or Start()).differences)
     if image is not None and not (start.command or container.command):
         raise InvalidArgument(
             "the image has no CMD or ENTRYPOINT: add `--command`, with the line that starts its server"
@@ -69,7 +71,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         route=options.route,
         env=dict(options.env),
         workers=workers,
-        start=Start(differences=differences),
+        start=Start(differences=tuple(str(one.public) for one in differences)),
         container=container,
     )
     entry = {"entry": "", "api": "", "runtime": WEB, "launch": msgspec.to_builtins(launch, order="sorted")}
@@ -80,7 +82,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],
         [f"{framework} keeps its sessions in one process, so its command counts as one worker"] if framework else [],
         machine_version=CONTAINERS_SINCE,
-        warnings=[*_warnings(plan, container, env_file), *differences],
+        findings=[*map(Finding.plain, _warnings(plan, container, env_file)), *differences],
         unused_env_file=env_file,
         image=image,
     )

@@ -48,7 +48,7 @@ def choose_python(project: Project, serving: Serving, listing: Listing) -> str:
             reason = source if narrowed[0] != allowed[0] else reason
             allowed = narrowed
         elif source in declared:
-            project.warnings.append(f"{source}: its Python {wanted} is not used: `--python` chooses the version")
+            project.warn(f"{source}: its Python {wanted} is not used: `--python` chooses the version")
     if reason:
         project.notes.append(f"it gets Python {allowed[0]}, because of {reason}; `--python` changes that")
     return allowed[0]
@@ -101,7 +101,7 @@ def system_packages(project: Project, serving: Serving, listing: Listing) -> lis
         elif source == "--apt":
             raise InvalidArgument(f"--apt takes the name of a Debian package, such as ffmpeg, not {name[:80]!r}")
         else:
-            project.warnings.append(f"{source}: {name[:80]!r} is not installed: it is no name of a Debian package")
+            project.warn(f"{source}: {name[:80]!r} is not installed: it is no name of a Debian package")
     implied = {name: why for why, names in _implied(project, serving, listing) for name in names.split()}
     if added := [name for name in implied if name not in packages]:
         reasons = some_of(sorted({implied[name] for name in added}))

@@ -110,9 +110,7 @@ def _reachable(project: Project, settings: Mapping[str, str]) -> dict[str, str]:
     has_lost_index = "PIP_INDEX_URL" in settings and "PIP_INDEX_URL" not in variables
     has_lost_links = local and "PIP_FIND_LINKS" not in variables and variables.pop("PIP_NO_INDEX", "")
     if has_lost_index or has_lost_links:
-        project.warnings.append(
-            "pip's packages are a folder on this machine, so the build uses PyPI: set PIP_INDEX_URL"
-        )
+        project.warn("pip's packages are a folder on this machine, so the build uses PyPI: set PIP_INDEX_URL")
     if variables.pop("PIP_KEYRING_PROVIDER", "disabled") != "disabled":
         project.notes.append("a build has no keyring: put the index's password into ~/.netrc")
     return variables
@@ -123,7 +121,7 @@ def _named_in(project: Project, lists: str, environment: Mapping[str, str]) -> d
     names = set(re.findall(r"\$\{?([A-Z_][A-Z0-9_]*)", " ".join(_URL.findall(lists))))
     names.update(re.findall(r"""(?:url|-i)[ ="':]+\$\{([A-Z_][A-Z0-9_]*)\}""", lists))
     if unset := sorted(names - environment.keys()):
-        project.warnings.append(f"the list of packages reads {some_of(unset)}, which is not set: export it")
+        project.warn(f"the list of packages reads {some_of(unset)}, which is not set: export it")
     if given := sorted(names & environment.keys()):
         project.notes.append(f"the build gets {', '.join(given)}, which the list of packages reads")
     return {name: environment[name] for name in given}

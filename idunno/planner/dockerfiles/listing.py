@@ -104,7 +104,8 @@ def list_packages(project: Project, serving: Serving) -> Listing:
     if not listing.is_closed:
         with reading(found.chosen or folder.root):
             _choose_releases(listing, found)
-    project.warnings.extend(_mismatches(listing, found))
+    for text in _mismatches(listing, found):
+        project.warn(text)
     return listing
 
 
@@ -214,7 +215,7 @@ def _add_conda_packages(project: Project, pip: PipList, file: Path) -> None:
     project.notes.append(f"the image has no conda: pip installs the well-known packages and the pip section of {file}")
     if missing:
         how = "list them under `pip:`, add them with `--apt`, or write a Dockerfile"
-        project.warnings.append(f"{file}: conda's packages {some_of(missing, 10)} are not installed: {how}")
+        project.warn(f"{file}: conda's packages {some_of(missing, 10)} are not installed: {how}")
 
 
 def _finish_for_pip(project: Project, listing: Listing) -> None:
@@ -236,7 +237,7 @@ def _add_lacking(
     listed = set(map(library_of, [*listing.names, *listing.pip.own.values()]))
     for line in project.manifest.packages:
         if line.startswith("-"):
-            project.warnings.append(f"{project.manifest.source}: the option {name_of(line)} is not applied")
+            project.warn(f"{project.manifest.source}: the option {name_of(line)} is not applied")
         elif not any(
             name_of(one) == name_of(line) and (listing.tool or re.search("[=<>]", one)) for one in listing.packages
         ):
@@ -261,7 +262,7 @@ def _add_lacking(
         project.notes.append(f"added, because the project uses them and does not list them: {', '.join(lacking)}")
     unknown = sorted(name for name in found.imported - known.keys() if name.isidentifier())
     if found.chosen is None and (unknown := [name for name in unknown if name_of(name) not in listed]):
-        project.warnings.append(f"no package is guessed for {some_of(unknown)}: list the packages in requirements.txt")
+        project.warn(f"no package is guessed for {some_of(unknown)}: list the packages in requirements.txt")
 
 
 def _add_implied(project: Project, serving: Serving, listing: Listing) -> None:

@@ -13,6 +13,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
+from idunno.models.findings import Refusal
 from idunno.models.kinds.launch import Launch
 from idunno.models.known.credentials import redacted
 from idunno.planner.dockerfiles.project import Project
@@ -25,7 +26,6 @@ from idunno.planner.projects.folder import TESTS, Folder, joined, parents
 from idunno.planner.projects.own_servers import OwnServer
 from idunno.planner.projects.saved_models import SHOWN_MAX
 from idunno.planner.projects.web_app import launch_of
-from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe, in_shell
 from idunno.planner.starts.shell import Words
 
@@ -38,10 +38,8 @@ _WSGI: Final = re.compile(r"\b(\w*Flask\w*|Bottle|get_wsgi_application|falcon\.(
 _MAKES_APP: Final = re.compile(r"(?m)^(\w+)(?: *:[\w. ]+)? *= *[\w.]*(?:Flask|FastAPI|Starlette|Quart|Litestar)\(")
 
 
-class SeveralApps(InvalidArgument):
-    """Nothing decides between a project's apps. `choices` has the options for each."""
-
-    choices: Sequence[ProjectOptions] = ()
+class SeveralApps(Refusal):
+    """Nothing decides between a project's apps. It offers each."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,12 +147,9 @@ def _undecided(project: Project, names: Sequence[str], *, is_missing: bool = Fal
             f"{options.path} has no Dockerfile, and no web app {options.web or 'that idunno knows'}: say how its "
             "server starts, as in `--command 'python server.py'`, or deploy a model with --no-container"
         )
-    choices = [replace(options, web=name, container=True) for name in names[:SHOWN_MAX]]
-    commands = "\n".join(one.deploy_command() for one in choices)
+    offers = [replace(options, web=name, container=True).offer() for name in names[:SHOWN_MAX]]
     what = f"no web app {options.web}" if is_missing else f"{len(names)} web apps"
-    error = SeveralApps(f"{options.path} has {what}: choose one\n\n{commands}")
-    error.choices = choices
-    return error
+    return SeveralApps.offering(f"{options.path} has {what}: choose one", offers)
 
 
 def _is_usable(recipe: Recipe) -> bool:
@@ -200,7 +195,7 @@ def _of_app(project: Project, app: App) -> Serving:
             modules = list(dict.fromkeys([*modules, *serving.modules]))
             serving = replace(serving, modules=modules, workers=choice.server.workers)
             return _in_directory(serving, command.directory, launch)
-        project.warnings.append(f"{command.source}: it is not run, because it needs its author's own environment")
+        project.warn(f"{command.source}: it is not run, because it needs its author's own environment")
 
     script = "" if is_other_app else choice.script
     if not (script or options.web or command) and len(choice.unrun) == 1:

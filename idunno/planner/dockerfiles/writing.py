@@ -13,6 +13,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import without_login
 from idunno.base.text import one_line, some_of
+from idunno.models.findings import Finding, Kind
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.known.credentials import is_credential, redacted
 from idunno.planner.dockerfiles import libraries, syntax
@@ -27,6 +28,7 @@ from idunno.planner.dockerfiles.serving import Serving, choose_serving
 from idunno.planner.dockerfiles.syntax import APP, in_app
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.projects.commands import recipes_in
+from idunno.planner.projects.differences import unread_env_file, unset_secret
 from idunno.planner.projects.folder import folder_at, joined, parents
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import programs
@@ -44,7 +46,7 @@ class WrittenDockerfile:
 
     text: str
     notes: list[str]
-    warnings: list[str]
+    findings: list[Finding]
     workers: int
     """The worker processes that its command asks for; 0: it does not say."""
     source: str
@@ -106,11 +108,11 @@ def _written(project: Project) -> WrittenDockerfile:
     ]
     if withheld:
         project.notes.append(f"{some_of(withheld)} has credentials, so pip reads it, but the image does not have it")
-    warnings = [*project.warnings, *_differences(project, serving)]
+    findings = [*project.findings, *_differences(project, serving)]
     return WrittenDockerfile(
         "".join(f"{line}\n" for line in lines),
         list(dict.fromkeys(map(one_line, project.notes))),
-        list(dict.fromkeys(map(one_line, warnings))),
+        list(dict.fromkeys(one.on_one_line() for one in findings)),
         serving.workers,
         serving.recipe.source,
         access.secrets | packages.lists,
@@ -183,8 +185,7 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
             if is_literal and not is_credential(name, value):
                 variables[name] = value
             else:
-                how = f"if the app needs it, add --secret {shlex.quote(name)}"
-                project.warnings.append(f"{declared.source}: the variable {name} is not set: {how}")
+                project.findings.append(unset_secret(declared.source, name))
     return variables
 
 
@@ -195,31 +196,35 @@ def _build_steps(project: Project, serving: Serving) -> Iterator[str]:
             continue
         line = " ".join(words)
         if re.search(r"[$`|]|(^| )\d?[<>]", line) or redacted(line) != line:
-            project.warnings.append(f"{serving.recipe.source}: `{redacted(line)}` is not run: write a Dockerfile")
+            project.warn(f"{serving.recipe.source}: `{redacted(line)}` is not run: write a Dockerfile")
         else:
             yield shlex.join(("bash", *words) if words[0].endswith(".sh") else words)
 
 
-def _differences(project: Project, serving: Serving) -> Iterator[str]:
+def _differences(project: Project, serving: Serving) -> Iterator[Finding]:
     """What the project declares or needs, and its container lacks."""
     folder, recipe = project.folder, serving.recipe
     for name in project.manifest.unapplied:
-        yield f"{project.manifest.source}: `{name}` is not applied"
+        yield Finding(Kind.SETTING, project.manifest.source, f"`{name}` is not applied")
     for companion in recipe.companions:
-        yield f"{recipe.source}: `{redacted(companion)}` is not started"
+        yield Finding(Kind.SERVICE, recipe.source, f"`{redacted(companion)}` is not started")
     for volume in recipe.volumes:
         yield unmounted(recipe.source, volume, recipe.workdir, folder.files, in_container=True)
     for file in () if project.options.env_file else recipe.env_files:
-        yield f"{recipe.source}: the variables in {file} are not set: add `--env-file`"
+        yield unread_env_file(recipe.source, file)
     for other in recipes_in(folder):
         if other.error:
-            yield f"{other.source}: nothing of it is applied, because it cannot be read ({other.error})"
+            yield Finding.plain(f"nothing of it is applied, because it cannot be read ({other.error})", other.source)
         if recipe.kind != "service" and (other.dockerfile or "python" in other.base):  # it may be the app's
             yield from RunSettings(other).unapplied()
     for name in serving.modules:
         text = folder.text(name)
         if re.search(r"\bbentoml\.(\w+\.(get|load_model)|models\.BentoModel)\(", text):
-            yield f"{name}: the image lacks BentoML's model store: load the model from a file of the project"
+            yield Finding.plain(
+                "the image lacks BentoML's model store: load the model from a file of the project", name
+            )
         is_script = os.path.basename(name) in map(os.path.basename, serving.words)
         if is_script and re.search(r"(?m)^[^#\n]*\.run\(.*\bdebug *= *True", text):
-            yield f"{name}: `debug=True` shows tracebacks and a console to callers: remove it, or add `--command`"
+            yield Finding.plain(
+                "`debug=True` shows tracebacks and a console to callers: remove it, or add `--command`", name
+            )

@@ -19,6 +19,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models import requirements
+from idunno.models.findings import Finding, Gain, Kind
 from idunno.models.kinds.code_paths import imports
 from idunno.models.kinds.contents import is_pickle, pieces
 from idunno.models.kinds.files import REQUIREMENTS, made_file, requirements_in
@@ -54,13 +55,21 @@ class Packages:
     files: list[ModelFile]
     path: tuple[str, ...] = ()
     """More folders for sys.path, relative to the project's."""
-    notes: list[str] = field(default_factory=list)
+    remarks: Sequence[str | Finding] = field(default_factory=list)
     machine_version: int = 0
     """A worker of 0.4 would ignore FIT and RELAX, and store other releases for good."""
     withheld: Sequence[str] = ()
     """The lists that are not sent, because they have credentials."""
     sources: Collection[Path] = ()
     """The real paths of the lists that it is written from."""
+
+    @property
+    def notes(self) -> list[str]:
+        return list(map(str, self.remarks))
+
+    @property
+    def findings(self) -> list[Finding]:
+        return [one for one in self.remarks if isinstance(one, Finding)]
 
 
 def packages_of(
@@ -190,7 +199,7 @@ def _needs_rewriting(project: _Project, options: ProjectOptions) -> bool:
 
 def _kept(project: _Project, options: ProjectOptions) -> Packages:
     """The packages that the model's files already list (rule 1)."""
-    files, content, notes = dict(project.files), project.content, []
+    files, content, notes = dict(project.files), project.content, list[str | Finding]()
     if (ignored := project.ignored_lists(None)) or options.relax:
         notes.append(_choice(project.origin(None), ignored))
     if project.own_list in project.lists:  # a kind speaks for the packages that it chooses
@@ -269,7 +278,7 @@ def _requirements_file(draft: StoredList, project: _Project, chosen: Path | None
     return made_file(REQUIREMENTS, requirements.with_preferences(_text(lines), preferences))
 
 
-def _notes(draft: StoredList, project: _Project, chosen: Path | None) -> list[str]:
+def _notes(draft: StoredList, project: _Project, chosen: Path | None) -> list[str | Finding]:
     included = {file for file, _ in draft.included}
     ignored = [one for one in project.ignored_lists(chosen) if one.resolve() not in included]
     notes = [_choice(project.origin(chosen), ignored), *draft.notes]
@@ -277,23 +286,26 @@ def _notes(draft: StoredList, project: _Project, chosen: Path | None) -> list[st
         notes += _unused_indexes(project, draft.named_indexes)
     if chosen and chosen.name in _UNLOCKED:
         for unread in filter(Path.is_file, map(chosen.with_name, _UNREAD_LOCKS)):
-            notes.append(f"warning: {unread} is not read: for its versions, export it to {REQUIREMENTS} or pylock.toml")
+            text = f"warning: {unread} is not read: for its versions, export it to {REQUIREMENTS} or pylock.toml"
+            notes.append(Finding.outside_container(Gain.ANY_PACKAGES, text) if unread.name == "pdm.lock" else text)
     if draft.relax and (lock := draft.options.lock):
         notes.append(f"warning: --relax also accepts compiled wheels whose hashes are not in {lock.name}")
-    return [*dict.fromkeys(map(one_line, notes)), *_cuda_notice(draft.lines)]
+    lines = [note.on_one_line() if isinstance(note, Finding) else one_line(note) for note in notes]
+    return [*dict.fromkeys(lines), *_cuda_notice(draft.lines)]
 
 
-def _unused_indexes(project: _Project, reported: Collection[str | Path]) -> Iterator[str]:
+def _unused_indexes(project: _Project, reported: Collection[str | Path]) -> Iterator[Finding]:
     """Warnings of the indexes in the settings of tools. An exported list does not repeat them."""
     for file in project.settings():
         with suppress(InvalidArgument, OSError), reading(file):  # no package is read from it
             for url in package_lists.indexes_in(file):
                 if not is_pypi(url) and url not in reported:
-                    yield one_line(
+                    text = one_line(
                         f"warning: {file} names the index {shown(url)}, but workers use their own pip's indexes: if "
                         f"packages must come from it, run `pip config set global.extra-index-url "
                         f"{'URL' if private(url) else shown(url)}` on each"
                     )
+                    yield Finding.outside_container(Gain.ANY_PACKAGES, text)
 
 
 @dataclass(slots=True)
@@ -371,7 +383,8 @@ def _add_well_known(draft: StoredList, names: set[str], *, has_list: bool) -> No
         draft.lines += added
         draft.notes.append(f"added, because the project uses them and lists no version: {', '.join(added)}")
     if not has_list and (unknown := sorted(filter(str.isidentifier, names - IMPORTS.keys()))):
-        draft.notes.append(f"no package is guessed for {some_of(unknown)}: list the packages in {REQUIREMENTS}")
+        text = f"no package is guessed for {some_of(unknown)}: list the packages in {REQUIREMENTS}"
+        draft.notes.append(Finding(Kind.UNLISTED_IMPORTS, "", text))
 
 
 def library_of(package: str) -> str:

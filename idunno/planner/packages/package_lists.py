@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
+from idunno.models.findings import Gain, Refusal
 from idunno.models.requirements import CONSTRAINT, NO_DEPS, split_hashes, wheel_of
 from idunno.models.requirements.indexes import private
 from idunno.models.requirements.lines import lines_of, name_of
@@ -70,7 +70,9 @@ def pip_lines(lines: Sequence[str], file: Path) -> Iterator[Listed]:
         elif option in (PRE, NO_INDEX):
             yield Listed(option)
         elif option not in _WITHOUT_EFFECT:
-            raise InvalidArgument(f"{file}: {option[:40]} is not supported, because workers use their own pip settings")
+            raise Refusal.outside_container(
+                Gain.ANY_PACKAGES, f"{file}: {option[:40]} is not supported, because workers use their own pip settings"
+            )
 
 
 def one_option_each(lines: Sequence[str]) -> Iterator[str]:

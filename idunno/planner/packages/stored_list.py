@@ -21,6 +21,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models import requirements
+from idunno.models.findings import Finding, Gain, Refusal, findings_of
 from idunno.models.kinds.files import FILES_MAX, REQUIREMENTS, model_file
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.requirements import CONSTRAINT, NEVER, WHEELS, indexes
@@ -45,7 +46,7 @@ class StoredList:
     relax: bool
     is_confined: bool
     options: InstallOptions
-    notes: list[str] = field(default_factory=list)
+    notes: list[str | Finding] = field(default_factory=list)
     lines: list[str] = field(default_factory=list)
     preferences: list[list[str]] = field(default_factory=list)
     """The releases that old code needs."""
@@ -140,7 +141,7 @@ class StoredList:
         try:
             self.lines += requirements.read_requirements(" --hash=".join([line, *one.hashes]).encode())
         except InvalidArgument as error:
-            raise InvalidArgument(f"{file}: {str(error).partition(': ')[2]}") from None
+            raise Refusal(f"{file}: {str(error).partition(': ')[2]}", *findings_of(error)) from None
 
     def _from_index(self, one: Listed, file: Path) -> Listed | None:
         name = name_of(one.requirement)
@@ -184,8 +185,9 @@ class StoredList:
         )
         build = f"bring it with `pip wheel --no-deps -w {shlex.quote(str(self.root / WHEELS))} SOURCE`"
         if not self.relax:
-            raise InvalidArgument(f"{why}: {build}, or leave it out with --relax")
-        self.notes.append(f"{why}, so --relax leaves it out: if it is needed, {build}")
+            raise Refusal.outside_container(Gain.ANY_PACKAGES, f"{why}: {build}, or leave it out with --relax")
+        text = f"{why}, so --relax leaves it out: if it is needed, {build}"
+        self.notes.append(Finding.outside_container(Gain.ANY_PACKAGES, text))
         return _never(name)
 
     def _install(self, project: Path, by: Path, extras: Sequence[str]) -> None:
@@ -250,7 +252,8 @@ class StoredList:
             self.options.private_indexes[indexes.fingerprint(url)] = shown
             self._with_private_index.add(file.resolve())
             effect = "it must be among them, unless all packages have hashes"
-        self.notes.append(f"warning: {file} names the index {shown}, but workers use their own pip's indexes: {effect}")
+        text = f"warning: {file} names the index {shown}, but workers use their own pip's indexes: {effect}"
+        self.notes.append(Finding.outside_container(Gain.ANY_PACKAGES, text))
 
     def _add_wheel_folder(self, folder: Path, file: Path) -> bool:
         """False if there is no such folder."""

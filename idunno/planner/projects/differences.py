@@ -9,10 +9,11 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from idunno.base.text import one_line, some_of
+from idunno.base.text import some_of
+from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.variables import READ_AT_START
 from idunno.models.known.credentials import is_credential, redacted
 from idunno.models.requirements import indexes
@@ -22,6 +23,7 @@ from idunno.planner.projects.folder import Folder, joined, parents
 from idunno.planner.projects.starting import Choice
 from idunno.planner.starts import programs
 from idunno.planner.starts.recipes import Recipe
+from idunno.planner.starts.servers import Option
 from idunno.planner.starts.shell import Words, lines_of
 from idunno.planner.starts.volumes import unmounted
 
@@ -56,13 +58,6 @@ _UNREAD_FILES: Final = {
 _PUBLIC_WORD: Final = re.compile(r"(--[a-z-]+=|\w+=)?(\d{1,3}(\.\d+)?|[Tt]rue|[Ff]alse)|--[a-z-]+|-\w|[\w-]+==[\d.]+")
 
 
-class Difference(NamedTuple):
-    """One line, for the deployer and as it is stored (rule 2)."""
-
-    text: str
-    stored: str
-
-
 class Given(NamedTuple):
     """What a version gets from its deployer, and from discovery."""
 
@@ -72,7 +67,7 @@ class Given(NamedTuple):
     directory: str
 
 
-def differences(declared: Declarations, modules: Sequence[str], given: Given) -> list[Difference]:
+def differences(declared: Declarations, modules: Sequence[str], given: Given) -> list[Finding]:
     folder = declared.folder
     found = [
         *_of_start(declared, given),
@@ -83,32 +78,46 @@ def differences(declared: Declarations, modules: Sequence[str], given: Given) ->
         *_of_other_files(declared),
         *(one for name in modules for one in _of_code(name, folder.text(name), declared.choice, given)),
     ]
-    found = list(dict.fromkeys(found))
+    return bounded(found)
+
+
+def bounded(findings: Iterable[Finding]) -> list[Finding]:
+    """As a version stores them: one line each, and not too many."""
+    found = list(dict.fromkeys(one.on_one_line() for one in findings))
     if (more := len(found) - DIFFERENCES_MAX) > 0:
-        found[DIFFERENCES_MAX:] = [_plain(f"{more:,} more declarations of the project are not applied")]
+        found[DIFFERENCES_MAX:] = [Finding.plain(f"{more:,} more declarations of the project are not applied")]
     return found
 
 
-def _of_start(declared: Declarations, given: Given) -> Iterator[Difference]:
+def _of_start(declared: Declarations, given: Given) -> Iterator[Finding]:
     folder, choice, command = declared.folder, declared.choice, declared.choice.command
     for script in choice.unrun:
-        yield _plain(f"{script}: it seems to start the app, but does not run as `__main__`: see `idunno docs web-apps`")
+        text = "it seems to start the app, but does not run as `__main__`: see `idunno docs web-apps`"
+        yield Finding.outside_container(Gain.COMMANDS, text, script)
     if choice.has_other_server:
-        yield _plain(f"{choice.script}: it has no run call that idunno knows, so it runs only until it opens a socket")
+        text = "it has no run call that idunno knows, so it runs only until it opens a socket"
+        yield Finding.outside_container(Gain.OWN_SERVER, text, choice.script)
     for option in choice.server.unapplied(given.timeout_s):
         if not (option.name == "env_file" and given.has_env_file):
-            words = option.text.split() if option.name else [option.text]
-            yield _quoting(folder, option.source, words, f"is not applied{_REMEDIES.get(option.name, '')}")
+            yield _of_option(folder, option)
     if command is None:
         return
     for step in command.others:
         yield from _of_program(folder, step.source, step.words)
     if command.directory not in (None, given.directory):
         places = f"{command.directory or '.'}/, but the app runs in {given.directory or '.'}/"
-        yield _plain(f"{command.source}: its working directory is {places}, where the files that it names are")
+        text = f"its working directory is {places}, where the files that it names are"
+        yield Finding.plain(text, command.source)
 
 
-def _of_other_commands(declared: Declarations) -> Iterator[Difference]:
+def _of_option(folder: Folder, option: Option) -> Finding:
+    words = option.text.split() if option.name else [option.text]
+    kind = Kind.ENV_FILE if option.name == "env_file" else Kind.SETTING
+    gain = "" if option.name in ("timeout", "env_file", "forwarded_allow_ips") else Gain.COMMANDS
+    return _quoting(folder, kind, option.source, words, f"is not applied{_REMEDIES.get(option.name, '')}", gain)
+
+
+def _of_other_commands(declared: Declarations) -> Iterator[Finding]:
     chosen = declared.choice.command
     for recipe in declared.recipes:
         words, other = recipe.entrypoint + recipe.command, declared.command_in(recipe)
@@ -116,10 +125,11 @@ def _of_other_commands(declared: Declarations) -> Iterator[Difference]:
             continue
         why = f"the app starts as {chosen.source} says" if chosen else "idunno finds no start of this app in it"
         line = " ".join(words).removeprefix("sh -c ")
-        yield _quoting(declared.folder, recipe.source, line.split(), f"is not applied, because {why}")
+        fate, gain = f"is not applied, because {why}", "" if chosen else Gain.COMMANDS
+        yield _quoting(declared.folder, Kind.COMMAND, recipe.source, line.split(), fate, gain)
 
 
-def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) -> Iterator[Difference]:
+def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) -> Iterator[Finding]:
     code = "".join(map(declared.folder.text, modules))
     required = set(re.findall(r"environ\[.(\w+).\]", code)) - {"PATH", "HOME"}
     if declared.choice.script:
@@ -128,48 +138,63 @@ def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) 
     for name, (source, value) in declared.variables().items():
         if _NAMES_INDEX.fullmatch(name):
             for url in (one for one in value.split() if "://" in one and not indexes.is_pypi(one)):
-                yield _plain(f"{source}: the index {indexes.shown(url)} is not used: workers use their own pip's")
+                text = f"the index {indexes.shown(url)} is not used: workers use their own pip's"
+                yield Finding.outside_container(Gain.ANY_PACKAGES, text, source, Kind.SETTING)
             continue
         is_of_the_image = _OF_THE_IMAGE.fullmatch(f"{name}={value}") or (value in workdirs and name not in code)
         if name in given.variables or (is_of_the_image and name not in required):
             continue
-        unset = one_line(f"{source}: the variable {name} is not set")
+        unset = f"the variable {name} is not set"
         if is_credential(name, value) or "$" in value:
-            yield _plain(f"{unset}: if the app needs it, add --secret {shlex.quote(name)}")
+            yield unset_secret(source, name)
         elif READ_AT_START.fullmatch(name):
-            yield _plain(f"{source}: {name}={value} is not applied")
+            text = f"{name}={value} is not applied"
+            yield Finding.outside_container(Gain.VARIABLES, text, source, Kind.SETTING)
         else:
-            text = one_line(f"{unset}: if the app needs it, add --env {shlex.quote(f'{name}={value}')}")
-            yield Difference(text, text if _is_public(declared.folder, value) else unset)
+            text = f"{unset}: if the app needs it, add --env {shlex.quote(f'{name}={value}')}"
+            public_text = text if _is_public(declared.folder, value) else unset
+            yield Finding(Kind.VARIABLE, source, text, Remedy(container=Gain.VARIABLES), name, public_text)
 
 
-def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Difference]:
+def unset_secret(source: str, name: str) -> Finding:
+    text = f"the variable {name} is not set: if the app needs it, add --secret {shlex.quote(name)}"
+    return Finding(Kind.VARIABLE, source, text, subject=name)
+
+
+def unread_env_file(source: str, file: str) -> Finding:
+    return Finding(Kind.ENV_FILE, source, f"the variables in {file} are not set: add `--env-file`", subject=file)
+
+
+def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding]:
     source = recipe.source
     if recipe.error:
-        yield _plain(f"{source}: nothing of it is applied, because it cannot be read ({recipe.error})")
+        text = f"nothing of it is applied, because it cannot be read ({recipe.error})"
+        yield Finding.plain(text, source)
     if not _PLAIN_BASE.fullmatch(recipe.base):
-        yield _plain(f"{source}: the image {recipe.base} is not used, so its Python and packages are missing")
+        text = f"the image {recipe.base} is not used, so its Python and packages are missing"
+        yield Finding.outside_container(Gain.SYSTEM_PACKAGES, text, source, Kind.BASE_IMAGE)
     for words in recipe.build_steps:
         yield from _of_program(folder, source, words, "RUN " if recipe.kind == "image" else "")
     for origin, target in recipe.copies if recipe.kind == "image" else ():
         if "://" in origin or _is_renamed(folder, recipe, origin, target):
             fate = "is not applied: put it into the project, where the app looks for it"
-            yield _quoting(folder, source, ["ADD" if "://" in origin else "COPY", origin, target], fate)
+            words = ("ADD" if "://" in origin else "COPY", origin, target)
+            yield _quoting(folder, Kind.BUILD_STEP, source, words, fate, Gain.COMMANDS)
     for file in () if given.has_env_file else recipe.env_files:
-        yield _plain(f"{source}: the variables in {file} are not set: add `--env-file`")
+        yield unread_env_file(source, file)
     for companion in recipe.companions:
-        yield _quoting(folder, source, companion.split(), "is not started")
+        yield _quoting(folder, Kind.SERVICE, source, companion.split(), "is not started")
     if recipe.run_settings:
         from idunno.planner.starts.run_settings import RunSettings  # few projects need it
 
-        yield from map(_plain, RunSettings(recipe).unapplied())
+        yield from RunSettings(recipe).unapplied()
 
 
-def _of_volumes(declared: Declarations) -> Iterator[Difference]:
+def _of_volumes(declared: Declarations) -> Iterator[Finding]:
     for recipe in declared.recipes:
         workdir = next((one.workdir for one in (recipe, *declared.recipes) if one.workdir != "/"), "/")
         for volume in recipe.volumes:
-            yield _plain(unmounted(recipe.source, volume, workdir, declared.folder.files, in_container=False))
+            yield unmounted(recipe.source, volume, workdir, declared.folder.files, in_container=False)
 
 
 def _is_renamed(folder: Folder, recipe: Recipe, origin: str, target: str) -> bool:
@@ -188,7 +213,7 @@ def _is_renamed(folder: Folder, recipe: Recipe, origin: str, target: str) -> boo
     return has_new_name or (place != own and place in folder.files)
 
 
-def _of_other_files(declared: Declarations) -> Iterator[Difference]:
+def _of_other_files(declared: Declarations) -> Iterator[Finding]:
     folder, above = declared.folder, parents(declared.app.file)
     for name in folder.files:
         directory, base = posixpath.split(name)
@@ -199,24 +224,29 @@ def _of_other_files(declared: Declarations) -> Iterator[Difference]:
         elif declared.choice.command is None or base == "fly.toml":
             signs = (sign for pattern, sign in _UNREAD_FILES.items() if re.fullmatch(pattern, base))
             if any(re.search(sign, folder.text(name)) for sign in signs):
-                yield _plain(f"{name}: it is not read: if it starts the app, write that command into a Procfile")
+                text = "it is not read: if it starts the app, write that command into a Procfile"
+                yield Finding.plain(text, name)
 
 
-def _of_code(name: str, text: str, choice: Choice, given: Given) -> Iterator[Difference]:
+def _of_code(name: str, text: str, choice: Choice, given: Given) -> Iterator[Finding]:
     for found in _WEBSOCKET.finditer(text):
-        yield _plain(f"{name}: `{found[0].strip()}` is not served: a WebSocket request gets 501")
+        text = f"`{found[0].strip()}` is not served: a WebSocket request gets 501"
+        yield Finding.outside_container(Gain.WEBSOCKETS, text, name)
     if patch := re.search(r"\b(monkey\.patch_all|eventlet\.monkey_patch)\(", text):
-        yield _plain(f"{name}: `{patch[1]}()` does nothing, because idunno needs real threads")
+        text = f"`{patch[1]}()` does nothing, because idunno needs real threads"
+        yield Finding.outside_container(Gain.COMMANDS, text, name)
     if choice.script and "WERKZEUG_RUN_MAIN" in text and "WERKZEUG_RUN_MAIN" not in given.variables:
-        yield _plain(f"{name}: Flask's reloader does not run: if the app needs it, add --env WERKZEUG_RUN_MAIN=true")
+        text = "Flask's reloader does not run: if the app needs it, add --env WERKZEUG_RUN_MAIN=true"
+        yield Finding(Kind.VARIABLE, name, text, Remedy(container=Gain.COMMANDS), "WERKZEUG_RUN_MAIN")
 
 
-def _of_program(folder: Folder, source: str, words: Words, instruction: str = "") -> Iterator[Difference]:
+def _of_program(folder: Folder, source: str, words: Words, instruction: str = "") -> Iterator[Finding]:
     if packages := programs.system_packages(words):
         yield _not_installed(source, packages)
     elif not programs.is_housekeeping(words, NAMES):
         arguments = map(_without_token, words[1:]) if programs.is_installer(words) else words[1:]
-        yield _quoting(folder, source, [instruction + words[0], *arguments], "is not run")
+        kind = Kind.BUILD_STEP if instruction else Kind.COMMAND
+        yield _quoting(folder, kind, source, [instruction + words[0], *arguments], "is not run", Gain.COMMANDS)
 
 
 def _without_token(word: str) -> str:
@@ -224,20 +254,17 @@ def _without_token(word: str) -> str:
     return re.sub(r"(?<![\w+])https?://\S+", lambda url: indexes.shown(url[0]), word)
 
 
-def _not_installed(source: str, packages: Sequence[str]) -> Difference:
-    return _plain(f"{source}: system packages are not installed: {redacted(some_of(packages, 30))}")
+def _not_installed(source: str, packages: Sequence[str]) -> Finding:
+    text = f"system packages are not installed: {redacted(some_of(packages, 30))}"
+    return Finding.outside_container(Gain.SYSTEM_PACKAGES, text, source, Kind.SYSTEM_PACKAGES)
 
 
-def _plain(text: str) -> Difference:
-    return Difference(one_line(text), one_line(text))
-
-
-def _quoting(folder: Folder, source: str, words: Sequence[str], fate: str) -> Difference:
+def _quoting(folder: Folder, kind: Kind, source: str, words: Sequence[str], fate: str, gain: str = "") -> Finding:
     """The first word is the name of a program, option or hook."""
     name = words[0] if _is_public(folder, words[0]) else re.split(r"""[=('"]""", words[0])[0]
     public = [name, *(word if _is_public(folder, word) else "..." for word in words[1:])]
     text, stored = redacted(" ".join(words)), re.sub(r"( \.\.\.)+", " ...", redacted(" ".join(public)))
-    return Difference(one_line(f"{source}: `{text}` {fate}"), one_line(f"{source}: `{stored}` {fate}"))
+    return Finding(kind, source, f"`{text}` {fate}", Remedy(container=gain), public_text=f"`{stored}` {fate}")
 
 
 def _is_public(folder: Folder, word: str) -> bool:

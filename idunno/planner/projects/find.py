@@ -9,7 +9,7 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +19,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.base.text import some_of
+from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, findings_of
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, find_model, kind
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
@@ -28,6 +29,7 @@ from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.known import pythons
+from idunno.planner.compat import stored_findings
 from idunno.planner.packages.choosing import LISTS, Packages, cannot_install, packages_of
 from idunno.planner.packages.selection import DEVELOPMENT
 from idunno.planner.projects import apps, own_servers, saved_models, sending
@@ -66,7 +68,8 @@ def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) 
         invalid = next((name for name in sources if name in folder.invalid), None)
         if invalid is None or not (others := pythons.unmet(declared_pythons(folder, invalid))):
             raise
-        raise InvalidArgument(f"{invalid} does not parse ({others[0]}): {error}") from None
+        python = Finding.outside_container(Gain.PYTHON, others[0])
+        raise Refusal(f"{invalid} does not parse ({python}): {error}", python, *findings_of(error)) from None
 
 
 def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -81,7 +84,7 @@ def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptio
         if likely and not saved_models.is_meant_as_model(folder):
             return _of_app(folder, likely, every, options)
         if likely:
-            raise InvalidArgument(f"{error}; or serve its web app:\n\n{_commands(folder, likely, options)}") from None
+            raise Refusal.offering(f"{error}; or serve its web app:", _offers(folder, likely, options)) from None
         found = _only_model(folder, error, api, choices, options)
         return _finished(path, found, Launch(), options, folder, is_discovered=True)
     if likely and _could_not_load(folder, found):
@@ -89,13 +92,20 @@ def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptio
     if found.runtime in saved_models.BARE:
         whole(path / _entry(found)["entry"])
     if not (likely or api) and found.runtime in saved_models.BARE:
-        others = filter(None, [*saved_models.unusable_apps(folder), draft_advice(path, folder.files)])
-        warnings = [f"only the model file is served; {text}" for text in others]
-        found = replace(found, warnings=[*saved_models.unserved_servers(folder), *warnings])
+        found = replace(found, findings=list(_unserved_code(folder)))
     elif not (likely or api) and _may_be_part_of_server(folder, found):
-        found = replace(found, warnings=[*found.warnings, *saved_models.unserved_servers(folder)])
+        found = replace(found, findings=[*found.findings, *saved_models.unserved_servers(folder)])
     found = _with_ignored(folder, found, likely, options)
     return _finished(path, found, Launch(), options, folder, is_discovered=False)
+
+
+def _unserved_code(folder: Folder) -> Iterator[Finding]:
+    """For a folder of which only the model file is served."""
+    yield from saved_models.unserved_servers(folder)
+    for app in saved_models.unusable_apps(folder):
+        yield msgspec.structs.replace(app, text=f"only the model file is served; {app}")
+    if draft := draft_advice(folder.root, folder.files):
+        yield Finding.plain(f"only the model file is served; {draft}")
 
 
 def _only_model(
@@ -105,15 +115,13 @@ def _only_model(
     try:
         return saved_models.only_model(folder, error, api, choices, options)
     except InvalidArgument as refusal:
-        if (
-            api
-            or choices
-            or "the sandbox does not run" in str(refusal)
-            or not (servers := saved_models.unserved_servers(folder))
-        ):
+        causes = findings_of(refusal)
+        names_server = any(one.kind == Kind.OWN_SERVER for one in causes)
+        if api or choices or names_server or not (servers := saved_models.unserved_servers(folder)):
             raise
-        reason = str(refusal).partition("\n\n")[0]
-        raise InvalidArgument(f"{servers[0]}. As for a model alone, {reason}") from None
+        reason = str(refusal).partition("\n\n")[0]  # without its commands or its draft
+        kept = [one for one in causes if not one.offers]
+        raise Refusal(f"{servers[0]}. As for a model alone, {reason}", servers[0], *kept) from None
 
 
 def _may_be_part_of_server(folder: Folder, found: FoundModel) -> bool:
@@ -132,7 +140,7 @@ def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) ->
     if path.suffix != ".py" or api or choices or not (options.web or apps.may_have_app(path)):
         found = _model_file(path, api, choices)
         if path.suffix == ".py" and not api:
-            found = replace(found, warnings=[*found.warnings, *saved_models.unserved_script(path)])
+            found = replace(found, findings=[*found.findings, *saved_models.unserved_script(path)])
         return _finished(path, found, Launch(), options, is_discovered=False)
     folder = folder_at(project_of(path))
     every, name = apps.apps_in(folder, options.variables), os.path.relpath(path, folder.root)
@@ -160,7 +168,7 @@ def _model_file(path: Path, api: str, choices: Choices) -> FoundModel:
     except InvalidArgument as error:
         if api or path.suffix != ".py" or not (servers := saved_models.unserved_script(path)):
             raise
-        raise InvalidArgument(f"{servers[0]}: use `--container`. As for a model alone, {error}") from None
+        raise Refusal(f"{servers[0]}: use `--container`. As for a model alone, {error}", servers[0]) from None
 
 
 def root_of(path: Path) -> Path:
@@ -182,9 +190,10 @@ def _of_app(
     folder.check_complete()
     if len(likely) != 1:
         what = f"{len(likely)} web apps" if likely else f"no web app {options.web or 'for --route'}"
-        commands = _commands(folder, likely or every, options)
-        how = f"choose one\n\n{commands}" if commands else "name its module and variable with `--web MODULE:NAME`"
-        raise InvalidArgument(f"{options.path} has {what}: {how}")
+        offers = _offers(folder, likely or every, options)
+        how = "choose one" if offers else "name its module and variable with `--web MODULE:NAME`"
+        remedy = Remedy(container="" if likely else Gain.OWN_SERVER)
+        raise Refusal.of(Finding(Kind.OTHER, "", f"{options.path} has {what}: {how}", remedy, offers=offers))
     found, launch = web_version(folder, app := likely[0], options, only_named=only_named)
     modules = folder.imported(app.file)[0]
     if not options.web and (others := [str(one) for one in every if one.file not in modules]):
@@ -200,16 +209,15 @@ def _with_ignored(folder: Folder, found: FoundModel, ignored: Sequence[App], opt
         f"the web app in {some_of([app.file for app in ignored])} is NOT served, only "
         f"{_entry(found).get('entry') or 'the model'}, without the app's routes and preprocessing. To serve the app:"
     )
-    commands = _commands(folder, ignored, options)
-    return replace(found, warnings=[f"{warning}\n\n{commands}"], app_commands=commands)
+    return replace(found, findings=[Finding(Kind.OTHER, "", warning, offers=_offers(folder, ignored, options))])
 
 
-def _commands(folder: Folder, candidates: Sequence[App], options: ProjectOptions) -> str:
+def _offers(folder: Folder, candidates: Sequence[App], options: ProjectOptions) -> tuple[Offer, ...]:
     places = [".env", *(str(Path(app.file).with_name(".env")) for app in candidates if len(candidates) == 1)]
     found_there = [folder.root / one for one in places if folder.skipped.get(one) == HIDDEN]
     found_there = [path for path in found_there if not _is_in_settings(path, options)]
     options = replace(options, env_file=options.env_file or next(iter(found_there), None))
-    return "\n".join(replace(options, web=str(app)).deploy_command() for app in candidates[: saved_models.SHOWN_MAX])
+    return tuple(replace(options, web=str(app)).offer() for app in candidates[: saved_models.SHOWN_MAX])
 
 
 def _could_not_load(folder: Folder, found: FoundModel) -> bool:
@@ -248,7 +256,7 @@ def _exported(path: Path) -> FoundModel | None:
     ]
     start = RunFiles.in_folder(path).launch.start or Start()
     files = [*files_in(path, generated=2), *hidden]
-    return FoundModel(export.runtime, files, machine_version=8, warnings=start.differences)
+    return FoundModel(export.runtime, files, machine_version=8, findings=stored_findings(start.differences))
 
 
 def _entry(found: FoundModel) -> dict[str, Any]:
@@ -276,7 +284,7 @@ def _finished(
         packages = packages_of(root, entry, found.files, options, is_discovered=is_discovered, modules=found.modules)
         found, launch = _with_packages(found, launch, packages)
         if folder is not None:
-            found, launch = _with_differences(found, launch, _uninstalled(folder, found, packages))
+            found, launch = _with_differences(found, launch, list(_uninstalled(folder, found, packages)))
     if folder is not None and (exposed := some_of(sending.exposed(folder, found.files))):
         warning = f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`"
         found = replace(found, notes=[*found.notes, warning])
@@ -316,6 +324,7 @@ def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tup
         found,
         files=packages.files,
         notes=[*found.notes, *packages.notes],
+        noted=packages.findings,
         machine_version=max(found.machine_version, packages.machine_version),
         left_out={**found.left_out, **dict.fromkeys(packages.withheld, sending.CREDENTIALS)},
     )
@@ -346,20 +355,19 @@ def _left_out(found: FoundModel, folder: Folder | None, *, is_discovered: bool) 
     return {name: why for name, why in {**skipped, **found.left_out}.items() if name not in sent}
 
 
-def _uninstalled(folder: Folder, found: FoundModel, packages: Packages) -> list[str]:
+def _uninstalled(folder: Folder, found: FoundModel, packages: Packages) -> Iterator[Finding]:
     """The differences of an app whose own build installs another list of packages."""
-    return [
-        f"{source}: it installs {name}, which idunno does not: name it with `--requirements`, or include it with `-r`"
-        for name, source in found.installed_lists.items()
-        if folder.files[name].resolve() not in packages.sources and not DEVELOPMENT.search(name)
-    ]
+    for name, source in found.installed_lists.items():
+        if folder.files[name].resolve() not in packages.sources and not DEVELOPMENT.search(name):
+            text = f"it installs {name}, which idunno does not: name it with `--requirements`, or include it with `-r`"
+            yield Finding.outside_container(Gain.ANY_PACKAGES, text, source)
 
 
-def _with_differences(found: FoundModel, launch: Launch, lines: Sequence[str]) -> tuple[FoundModel, Launch]:
-    if launch.start is None or not lines:
+def _with_differences(found: FoundModel, launch: Launch, added: Sequence[Finding]) -> tuple[FoundModel, Launch]:
+    if launch.start is None or not added:
         return found, launch
-    start = msgspec.structs.replace(launch.start, differences=(*launch.start.differences, *lines))
-    return replace(found, warnings=[*found.warnings, *lines]), msgspec.structs.replace(launch, start=start)
+    start = msgspec.structs.replace(launch.start, differences=(*launch.start.differences, *map(str, added)))
+    return replace(found, findings=[*found.findings, *added]), msgspec.structs.replace(launch, start=start)
 
 
 def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[str]:
@@ -379,7 +387,7 @@ def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, opti
     path = min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))
     file = shlex.quote(str(path))
     warning = f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
-    return replace(found, warnings=[warning, *found.warnings], unused_env_file=path)
+    return replace(found, findings=[Finding.plain(warning), *found.findings], unused_env_file=path)
 
 
 def _is_in_settings(env_file: Path, options: ProjectOptions) -> bool:

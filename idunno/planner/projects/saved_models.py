@@ -13,6 +13,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models import model_toml
+from idunno.models.findings import Finding, Gain, Kind, Refusal, Remedy
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.contents import head
 from idunno.models.kinds.files import model_file, toml_files
@@ -28,7 +29,7 @@ SHOWN_MAX: Final = 12
 BARE: Final = ("sklearn", "xgboost", "lightgbm", "catboost", "pytorch", "onnx", "keras")
 """The kinds that serve one file of a folder."""
 _OF_A_FOLDER: Final = ("MLmodel", "saved_model.pb", "model-settings.json", "bento.yaml")
-_NOT_SERVED: Final = "{} starts its own server with {}, which the sandbox does not run"
+_MAKES_APP: Final = re.compile(r"(?m)^[ \t]*[\w.]+ *= *[\w.]*(Flask|FastAPI)\(")
 _NO_API: Final = re.compile(r"(?m)^(?:import|from) (streamlit|gradio|tornado|aiohttp|bentoml|litserve)\b")
 
 
@@ -41,20 +42,20 @@ def only_model(
     if "" in models or is_meant_as_model(folder) or not isinstance(error, NoSingleModel):
         raise error
     folder.check_complete()
-    if not (api or choices) and (why := unusable_apps(folder)):
-        raise InvalidArgument(f"{root} cannot be served as it is: {why[0]}")
+    if not (api or choices) and (unusable := unusable_apps(folder)):
+        gain = unusable[0].remedy.container or Gain.OWN_SERVER
+        raise Refusal.outside_container(Gain(gain), f"{root} cannot be served as it is: {unusable[0]}")
     draft = draft_advice(root, folder.files)
     if len(models) > 1:
-        commands = "\n".join(
-            replace(options, path=posixpath.join(options.path, one)).deploy_command() for one in models[:SHOWN_MAX]
-        )
-        raise InvalidArgument(
-            f"{root} has {len(models)} models, {some_of(models)}: deploy one of these files, or chain them in a model.py"
-            f"\n\n{commands}\n\n{draft}".rstrip()
-        )
+        raise _several_models(folder, models, draft, options)
     if draft or not models:
-        why = [*([] if models else _why_none(folder, has_draft=bool(draft))), *filter(None, [draft])]
-        raise InvalidArgument(f"{root} cannot be served as it is: {'; '.join(why)}") if why else error
+        why = [] if models else _why_none(folder, has_draft=bool(draft))
+        if draft:
+            why.append(Finding.plain(draft))
+        if not why:
+            raise error
+        text = f"{root} cannot be served as it is: {'; '.join(map(str, why))}"
+        raise Refusal(text, Finding.outside_container(Gain.OWN_SERVER, text), *why)
     found = find_model(root / models[0], api, choices)
     files = {file.name: file for file in (*toml_files(root / model_toml.NAME), *found.files)}
     sources = {name: path for name, path in folder.files.items() if name.endswith(".py") or name == models[0]}
@@ -64,10 +65,19 @@ def only_model(
     left_out = {name: "not part of the model" for name, path in folder.files.items() if path not in sent}
     notes = [f"serving the model {models[0]}", *(note for note in found.notes if "for a single file" not in note)]
     scripts = [name for name in left_out if name.endswith(".py")]
-    warnings = unserved_servers(folder)
+    findings = unserved_servers(folder)
     if scripts:
-        warnings.append(f"{models[0]} is served without any preprocessing in {some_of(scripts, 3)}: {EXPECT}")
-    return replace(found, files=list(files.values()), notes=notes, left_out=left_out, warnings=warnings)
+        text = f"{models[0]} is served without any preprocessing in {some_of(scripts, 3)}: {EXPECT}"
+        findings.append(Finding.plain(text))
+    return replace(found, files=list(files.values()), notes=notes, left_out=left_out, findings=findings)
+
+
+def _several_models(folder: Folder, models: list[str], draft: str, options: ProjectOptions) -> Refusal:
+    offers = tuple(replace(options, path=posixpath.join(options.path, one)).offer() for one in models[:SHOWN_MAX])
+    how = "deploy one of these files, or chain them in a model.py"
+    text = f"{folder.root} has {len(models)} models, {some_of(models)}: {how}"
+    finding = Finding(Kind.OTHER, "", text, Remedy(container=Gain.OWN_SERVER), offers=offers)
+    return Refusal(f"{finding}\n\n{draft}".rstrip(), finding)
 
 
 def _models(folder: Folder) -> list[str]:
@@ -80,42 +90,50 @@ def _models(folder: Folder) -> list[str]:
     return sorted({*whole, *(name for name in files if whole.isdisjoint(parents(name)))})
 
 
-def _why_none(folder: Folder, *, has_draft: bool) -> list[str]:
+def _why_none(folder: Folder, *, has_draft: bool) -> list[Finding]:
     """What a folder with sources lacks."""
     texts = {name: folder.text(name) for name in folder.files if name.endswith(".py") and not TESTS.search(name)}
-    why = ["it has no ASGI or WSGI app, no model file, and no model.py with a function predict(batch)"]
+    why = [Finding.plain("it has no ASGI or WSGI app, no model file, and no model.py with a function predict(batch)")]
     servers = [f"{name} uses {used[1]}" for name in texts if (used := _NO_API.search(texts[name]))]
-    why += [f"{one}, which the sandbox does not run" for one in servers[:1]]
+    why += [Finding(Kind.OWN_SERVER, "", f"{one}, which the sandbox does not run") for one in servers[:1]]
     why = why if texts and not has_draft else []
     if trainers := [name for name, text in texts.items() if re.search(r"(?<!json)\.(dump|save_model|save)\(", text)]:
-        why.append(f"to get a model file, first run the script that saves one ({some_of(trainers, 3)})")
+        why.append(Finding.plain(f"to get a model file, first run the script that saves one ({some_of(trainers, 3)})"))
     return why
 
 
-def unusable_apps(folder: Folder) -> list[str]:
+def unusable_apps(folder: Folder) -> list[Finding]:
     """For a project in which no app was found: why a module that seems to have one does not."""
-    names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
-    return [
-        f"its web app {name} is not valid Python {platform.python_version()}: {folder.invalid[name]}"
-        if name in folder.invalid
-        else f"{name} makes its web app only as a script, or from arguments: make it a global variable, or name its "
+    names = (name for name in folder.files if name.endswith(".py") and not TESTS.search(name))
+    name = next((name for name in names if _MAKES_APP.search(folder.text(name))), "")
+    if not name:
+        return []
+    if name in folder.invalid:
+        text = f"its web app {name} is not valid Python {platform.python_version()}: {folder.invalid[name]}"
+        return [Finding.outside_container(Gain.NEWER_PYTHON, text)]
+    text = (
+        f"{name} makes its web app only as a script, or from arguments: make it a global variable, or name its "
         "factory's call, as in `--web 'MODULE:create_app(\"production\")'`"
-        for name in names
-        if re.search(r"(?m)^[ \t]*[\w.]+ *= *[\w.]*(Flask|FastAPI)\(", folder.text(name))
-    ][:1]
+    )
+    return [Finding.plain(text)]
 
 
-def unserved_servers(folder: Folder) -> list[str]:
+def unserved_servers(folder: Folder) -> list[Finding]:
     """For a folder whose model file is served: the warning on the script that its owner runs."""
     servers = own_servers.likeliest(folder, own_servers.servers_in(folder))
-    return [_NOT_SERVED.format(*one) for one in servers[:1]]
+    return [_unserved(*one) for one in servers[:1]]
 
 
-def unserved_script(module: Path) -> list[str]:
+def unserved_script(module: Path) -> list[Finding]:
     """The same warning, for a module that is deployed as a model."""
     text = head(module, TEXT_BYTES_MAX).decode(errors="replace")
     library = own_servers.library_in(text, lambda: text)
-    return [_NOT_SERVED.format(module.name, library)] if library else []
+    return [_unserved(module.name, library)] if library else []
+
+
+def _unserved(script: str, library: str) -> Finding:
+    text = f"{script} starts its own server with {library}, which the sandbox does not run"
+    return Finding.outside_container(Gain.OWN_SERVER, text, kind=Kind.OWN_SERVER)
 
 
 def is_meant_as_model(folder: Folder) -> bool:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models import model_toml
+from idunno.models.findings import Finding, Kind
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, links_out
 from idunno.models.kinds.code_paths import CodePaths
@@ -61,7 +62,7 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         _start(choice, launch),
         server=_server(declared),
         pythons=declared.pythons(),
-        differences=tuple(one.stored for one in differing),
+        differences=tuple(str(one.public) for one in differing),
     )
     launch = replace(launch, workers=choice.server.workers, start=start)
 
@@ -72,18 +73,19 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     sent = {file.name: file for file in (*files, *toml_files(folder.root / model_toml.NAME))}
 
     notes = [_serving(app, choice, launch.directory, settings.threads)]
-    lacks = [*(one.text for one in differing), *_unsent(folder.skipped | left_out, code)]
+    lacks = [*differing, *_unsent(folder.skipped | left_out, code)]
     if kept:
         notes.append(f"{some_of(kept)} is sent again, because a secret may name it; {IGNORE} changes that")
-    lacks += _unsent_for_secrets(folder, _unnamed(left_out), options.config.secrets)
+    lacks += map(Finding.plain, _unsent_for_secrets(folder, _unnamed(left_out), options.config.secrets))
     for path, name in _absent(folder, marked, launch.directory):
         if same := _meant(folder, app, name, list(sent)):
             sent[name] = model_file(folder.files[same], name)
             notes.append(f"{same} is also sent as {name}, where the app looks for it")
         elif _MODEL.fullmatch(path):
-            lacks.append(_missing_model(folder, path, modules))
+            lacks.append(Finding(Kind.MISSING_FILE, "", _missing_model(folder, path, modules), subject=path))
     if redacted(arguments := " ".join(start.arguments)) != arguments:
-        lacks.append(f"every user can read the arguments of {start.script}, which may hold credentials: use `--secret`")
+        text = f"every user can read the arguments of {start.script}, which may hold credentials: use `--secret`"
+        lacks.append(Finding.plain(text))
     if links := links_out(folder.root, files):
         notes.append(f"symbolic links point outside {folder.root}, and their targets are uploaded: {some_of(links)}")
     if not options.route and (routes := json_routes(folder, modules)):
@@ -97,7 +99,7 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         notes,
         machine_version=version,
         left_out=left_out,
-        warnings=lacks,
+        findings=lacks,
         modules=modules,
         installed_lists=declared.installed_lists(),
     )
@@ -286,8 +288,9 @@ def _unsent_for_secrets(folder: Folder, unnamed: set[str], secrets: Sequence[str
             )
 
 
-def _unsent(left_out: Mapping[str, str], code: CodePaths) -> Iterator[str]:
+def _unsent(left_out: Mapping[str, str], code: CodePaths) -> Iterator[Finding]:
     parts = {part for word in code.words() for part in word.split("/") if "." in word}
     for name, why in left_out.items():
         if posixpath.basename(name.rstrip("/")) in parts and ".env" not in name and why != IGNORE:
-            yield f"the app names {name}, which is left out ({why}): `!{name}` in {IGNORE} sends it, for all users to read"
+            text = f"the app names {name}, which is left out ({why}): `!{name}` in {IGNORE} sends it, for all users to read"
+            yield Finding(Kind.MISSING_FILE, "", text, subject=name)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Offer
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.replication import WorkerCounts
@@ -167,12 +168,16 @@ class ProjectOptions:
             flags.append(("--no-fetch",))
         return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *(word for one in flags for word in one)])
 
-    def relaxed(self, failure: str, commands: str) -> str:
-        """These commands, or else its own, with `--relax`; "" unless the failure advises that."""
-        if self.relax or self.container or not self.path or "--relax" not in failure:
-            return ""
-        lines = (commands or self.deploy_command()).splitlines()
-        return "\n".join(f"{line} --relax" for line in lines)
+    def offer(self) -> Offer:
+        """This deploy, for a finding to offer."""
+        return Offer(self.deploy_command(), self.path, self.web, str(self.env_file or ""), self.relax, self.container)
+
+    def taking(self, offer: Offer) -> ProjectOptions:
+        """With the options that the offer chooses."""
+        env_file = as_path(offer.env_file)
+        return replace(
+            self, path=offer.path, web=offer.web, env_file=env_file, relax=offer.relax, container=offer.container
+        )
 
     def check(self, api: str, choices: Choices) -> None:
         """Raises InvalidArgument."""

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from idunno.base.ids import without_login
+from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S, STOP_TIMEOUT_S
 from idunno.models.hosted.variables import expanded
 from idunno.planner.starts.recipes import Recipe
@@ -42,21 +43,28 @@ class RunSettings:
         self.has_init = bool(re.fullmatch(_TRUE, valid.get("init", "")))
         self.shm_bytes = _bytes(valid.get("shm_size", ""))
 
-    def differences(self) -> Iterator[str]:
+    def differences(self) -> Iterator[Finding]:
         """Those of a version that stores them."""
         for key in self._invalid:
-            yield f"{self._source}: {key} is not applied, because it cannot be read: write {_FORMS[key][1]}"
+            yield Finding(
+                Kind.SETTING, self._source, f"{key} is not applied, because it cannot be read: write {_FORMS[key][1]}"
+            )
         if self.stop_grace_s > STOP_TIMEOUT_MAX_S:
-            yield f"{self._source}: stop_grace_period is above the longest stop timeout, {STOP_TIMEOUT_MAX_S:,} s"
+            yield Finding(
+                Kind.SETTING,
+                self._source,
+                f"stop_grace_period is above the longest stop timeout, {STOP_TIMEOUT_MAX_S:,} s",
+            )
 
-    def unapplied(self) -> Iterator[str]:
+    def unapplied(self) -> Iterator[Finding]:
         """The differences of a version that does not."""
         yield from self.differences()
         if self.stop_grace_s > STOP_TIMEOUT_S:
-            command = f"idunno config NAME --stop-timeout {min(self.stop_grace_s, STOP_TIMEOUT_MAX_S)}"
-            yield f"{self._source}: stop_grace_period is not applied: set it with `{command}`"
+            seconds = min(self.stop_grace_s, STOP_TIMEOUT_MAX_S)
+            text = f"stop_grace_period is not applied: set it with `idunno config NAME --stop-timeout {seconds}`"
+            yield Finding(Kind.SETTING, self._source, text, Remedy(stop_timeout_s=seconds))
         if self.stop_signal not in ("", "SIGTERM", "TERM", "15"):
-            yield f"{self._source}: stop_signal is not applied"
+            yield Finding(Kind.SETTING, self._source, "stop_signal is not applied")
 
 
 def _seconds(duration: str) -> int:

@@ -7,7 +7,8 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-from idunno.models.hosted.changed_files import how_to_keep, is_data
+from idunno.models.findings import Finding, Gain, Kind, Remedy
+from idunno.models.hosted.changed_files import how_to_keep, is_data, volumes_for
 
 _NOT_WRITTEN: Final = re.compile(
     r"/(etc|run|var/run|usr/lib)/.*|.*\.(env|sock|ya?ml|toml|ini|conf|pem)|.*/node_modules"
@@ -18,10 +19,10 @@ _OF_A_VERSION: Final = re.compile(
 """A volume would hide the next version of such a file."""
 
 
-def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *, in_container: bool) -> str:
+def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *, in_container: bool) -> Finding:
     """`volume`: as `[ORIGIN:]TARGET[:MODE]` in the file `source`. `workdir`: the declared working
     directory, or "/". `files`: the project's."""
-    lost = f"{source}: the volume {volume} is not mounted, and what the app writes ends with its process"
+    lost = f"the volume {volume} is not mounted, and what the app writes ends with its process"
     origin, target, *modes = volume.split(":") if ":" in volume else ("", volume)
     target = posixpath.normpath(target)
     path = _as_the_app_sees_it(origin, target, workdir, in_container=in_container)
@@ -29,10 +30,12 @@ def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *,
     in_project = posixpath.join(posixpath.dirname(source), origin if origin.startswith(".") else path)
     has_code = f"{workdir}/".startswith(f"{target}/") or _has_code(posixpath.normpath(in_project), files)
     if is_read_only or has_code or "$" in volume.removeprefix(origin) or not is_data(f"{target}/file"):
-        return lost
+        return Finding(Kind.VOLUME, source, lost, subject=target)
     if path.startswith("/") and not in_container:
-        return f"{lost}: only a container can keep a path outside the project"
-    return f"{lost}: {how_to_keep('NAME', [path])}"
+        text = f"{lost}: only a container can keep a path outside the project"
+        return Finding(Kind.VOLUME, source, text, Remedy(container=Gain.VOLUME_PATH), target)
+    text = f"{lost}: {how_to_keep('NAME', [path])}"
+    return Finding(Kind.VOLUME, source, text, Remedy(volumes=volumes_for([path])), target)
 
 
 def _as_the_app_sees_it(origin: str, target: str, workdir: str, *, in_container: bool) -> str:

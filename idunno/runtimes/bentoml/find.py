@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Gain, Refusal
 from idunno.models.kinds.contents import MEMBER_BYTES_MAX, first, readable, yaml_value
 from idunno.models.kinds.files import files_in, found_file, only_file, with_packages
 from idunno.models.kinds.interface import Found, Kind, ModelFile
@@ -32,7 +33,9 @@ def find(path: Path, api: str) -> Found | None:
     elif (archive := only_file(path, lambda one: one.suffix.lower() == ".bento")) is not None:
         found, texts = found_file(path, archive), _texts(archive)
     elif (path / "bentofile.yaml").is_file() and not any(path.glob("*.onnx")) and not (path / "model.py").exists():
-        raise InvalidArgument(f"{path} is a BentoML project: run `bentoml build`, and deploy the bento")
+        raise Refusal.outside_container(
+            Gain.OWN_SERVER, f"{path} is a BentoML project: run `bentoml build`, and deploy the bento"
+        )
     else:
         return None
     own = lines_of(next((texts[name] for name in PACKAGE_LISTS if name in texts), b""))

@@ -90,7 +90,7 @@ def test_settings_hide_warnings_and_change_no_file(tmp_path):
     plain, found = (find_project(tmp_path, "", Choices(), ProjectOptions(config=one)) for one in (NO_CONFIG, config))
     assert found.files == plain.files
     assert plain.unused_env_file
-    [warning] = unsupplied(found.warnings, config)
+    [warning] = map(str, unsupplied(found.findings, config))
     assert "OTHER" in warning
 
 

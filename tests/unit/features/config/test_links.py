@@ -12,10 +12,10 @@ from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed
 from idunno.models.hosted.link_advice import Caller, is_followed
 from idunno.models.hosted.links import links_in, links_setting
-from idunno.planner.builds.attempts import Attempt
-from idunno.planner.builds.whole_command import completed
+from idunno.planner.advice.attempts import Attempt
+from idunno.planner.advice.whole_command import completed
+from idunno.planner.compat import findings_in
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.runs.remedies import options_in
 from tests.support.state_machine import ALICE, BOB, SYSTEM, World, machine_from, snapshot_of, user
 from tests.unit.features.config.support import TO_BOB, change, refused, team
 from tests.unit.features.secrets.versions import MODEL, ROOT, deploy
@@ -121,7 +121,7 @@ def test_a_user_neither_publishes_anothers_deployment_nor_redirects_anothers_sec
 def test_advice_names_the_link_and_no_port_that_a_node_refuses(host, port, link, grants):
     advice = Caller("page", secrets=["http://u:p@hidden/"]).remedy(host, port, f"deploy with `--network {port}`")
     assert (f"`idunno config page --link {link}" in advice) == bool(link)
-    assert bool(options_in([advice]).ports) == grants
+    assert any(one.remedy.ports for one in findings_in(advice)) == grants
     assert is_followed(advice, links_in({"api": f"api:{port}"})) == bool(link)
 
 
@@ -139,7 +139,7 @@ def test_after_a_recovery_no_stranger_logs_in_as_the_owner_of_a_target(world):
 def test_the_command_for_a_container_comes_after_the_link_that_it_lacks(target, links, settings):
     advice = Caller("page", likely_target=target).remedy("localhost", 8000, "")
     options = ProjectOptions(model="page", path=".", container=True, config=ModelConfig(links=links))
-    assert completed(Attempt(options, messages=[advice])).lines()[:-1] == settings
+    assert completed(Attempt(options, findings=findings_in(advice))).lines()[:-1] == settings
 
 
 def test_a_trial_is_not_told_to_link_itself():

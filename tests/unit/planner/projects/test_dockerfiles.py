@@ -23,6 +23,7 @@ from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.planner.builds.build import plan_build
+from idunno.planner.compat import findings_in
 from idunno.planner.dockerfiles.layers import LAYERS_MAX, data_layers
 from idunno.planner.dockerfiles.writing import WrittenDockerfile
 from idunno.planner.runs.options import ProjectOptions
@@ -134,7 +135,7 @@ def test_each_kind_of_list_is_installed_before_the_code(files: Files, expected: 
     ],
 )
 def test_what_the_image_lacks_is_named(files: Files, warning: str) -> None:
-    (only,) = write({"app.py": FLASK, **files}).warnings
+    (only,) = map(str, write({"app.py": FLASK, **files}).findings)
     assert warning in only
 
 
@@ -172,7 +173,7 @@ def saved_by(release: str) -> Files:
 def test_no_attempt_to_install_does_without_the_release_that_saved_a_model() -> None:
     written = write({**saved_by("1.2.2"), "requirements.txt": "scikit-learn"})
     assert written.text.count("scikit-learn==1.2.2") == written.text.count("pip install") == 2
-    assert written.warnings == write({"requirements.txt": "scikit-learn==1.2.2"}).warnings == []
+    assert written.findings == write({"requirements.txt": "scikit-learn==1.2.2"}).findings == []
 
 
 @pytest.mark.parametrize(
@@ -186,7 +187,7 @@ def test_no_attempt_to_install_does_without_the_release_that_saved_a_model() -> 
     ],
 )
 def test_another_release_than_the_saving_one_is_named(release: str, files: Files) -> None:
-    assert f"{release} has saved m.pkl" in write({**saved_by(release), **files}).warnings[0]
+    assert f"{release} has saved m.pkl" in write({**saved_by(release), **files}).findings[0].text
 
 
 def test_a_plain_project_gets_a_plain_dockerfile(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -345,6 +346,7 @@ def test_only_a_terminal_offers_the_command(
             hint, error, hints = Hint(request), ModelFailed(ONLY_WHEELS), HINTS.get()
             assert hints is not None
             hints.append(hint)
+            hint.observed += findings_in(ONLY_WHEELS)
             hint.add_to(error)
             raise error
 

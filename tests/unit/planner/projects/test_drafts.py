@@ -14,7 +14,7 @@ from idunno.models.kinds.usage import files_below
 from idunno.planner.projects.drafts import draft_advice
 from tests.support.python_models import serve, write  # noqa: F401
 
-GUIDE = Path(__file__).parents[3] / "docs/integrations/scripts.md"
+GUIDE = Path(__file__).parents[4] / "docs/integrations/scripts.md"
 FACTOR = pickle.dumps({"factor": 3})
 MODEL_FN = (
     "import json, pathlib, pickle\ndef model_fn(at): return pickle.loads(pathlib.Path(at, 'w.pkl').read_bytes())\n"

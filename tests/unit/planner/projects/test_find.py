@@ -50,7 +50,7 @@ def test_a_recognised_folder_keeps_its_files_and_is_told_how_to_serve_its_app(mo
 
 def test_a_failure_ends_with_one_command_for_the_app_and_its_pins() -> None:
     error = ModelFailed("no wheel: deploy with --relax")
-    explain_failure(error, find({"app.py": APP, "model.pkl": MODEL}), ProjectOptions(path="."))
+    explain_failure(error, find({"app.py": APP, "model.pkl": MODEL}), ProjectOptions(model="churn", path="."))
     assert str(error).endswith("\n  idunno deploy churn . --web app:app --relax")
 
 

@@ -12,12 +12,14 @@ from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals import client as refusals
+from idunno.models.findings import Refusal
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.downloads import FETCH, download_remedy
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.launch import Launch
-from idunno.planner.builds.attempts import plan_attempt
+from idunno.planner.advice.attempts import plan_attempt
+from idunno.planner.compat import findings_in
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.downloads import downloads_of
 from idunno.planner.needs.kept_files import kept_paths
@@ -188,9 +190,12 @@ def test_the_deployer_can_decline():
 
 def test_what_the_worker_has_refused_joins_the_command():
     request = DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK + LOADS})))
-    hint, error = Hint(request), ModelFailed(f"no release fits\n\n  {DEPLOY} --relax")
+    hint, error = (
+        Hint(request),
+        Refusal.offering("no release fits", [ProjectOptions(model="rag", path=".", relax=True).offer()]),
+    )
     hint.read(find_local_files(".", request))
-    hint.hear("warning: the sandbox refused a connection to db: deploy with `--network 5432`")
+    hint.observed += findings_in("warning: the sandbox refused a connection to db: deploy with `--network 5432`")
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} --relax --fetch --network 5432"]
 
@@ -267,6 +272,7 @@ def test_streamlit_is_warned_of_its_missing_secrets():
 def test_a_failure_leads_to_the_command_that_ends_it(files, failure, flags):
     request = DeployRequest("rag", str(write_files(Path(), APP | files | {"app.py": FLASK})))
     hint, error = Hint(request), ModelFailed(failure)
+    hint.observed += findings_in(failure)
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} {one}" for one in flags]
@@ -292,14 +298,14 @@ async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
 
 def test_a_database_that_is_only_read_gets_no_volume():
     hint = Hint(DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK}))))
-    assert "config rag" in hint.hear("warning: each process has its own a.db: `idunno config NAME --volume a.db`")
+    hint.observed += findings_in("warning: each process has its own a.db: `idunno config NAME --volume a.db`")
     assert not hint.text()
 
 
 def test_a_refused_download_needs_no_container_although_there_is_a_dockerfile():
     request = DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK, "Dockerfile": IMAGE})))
     hint, error = Hint(request), ModelFailed(f"OSError: no hub: {download_remedy(has_fetched=False)}")
-    error.add_note("OSError: no hub")
+    hint.observed += findings_in(f"{error}\nOSError: no hub")
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} --fetch"]
@@ -331,7 +337,7 @@ def test_a_page_that_calls_localhost_is_told_of_links(more, links, count):
     page = "import requests, streamlit as st\nst.write(requests.get('http://127.0.0.1:8000/a'))\n"
     write_files(Path(), {"ui.py": page + more})
     options = ProjectOptions(model="rag", path=".", container=True, config=ModelConfig(links=links_setting(links)))
-    assert ["rag --link TARGET:8000" in line for line in plan_attempt(options).needs] == [True] * count
+    assert ["rag --link TARGET:8000" in one.text for one in plan_attempt(options).guesses] == [True] * count
 
 
 def test_a_dockerfile_that_copies_from_above_is_deployed_by_its_path():
@@ -342,3 +348,14 @@ def test_a_dockerfile_that_copies_from_above_is_deployed_by_its_path():
     for path, count in ("page", 1), ("page/Dockerfile", 0):
         build = plan_attempt(ProjectOptions(path=path, container=True)).build
         assert ["page/Dockerfile" in line for line in build.missed_in("")] == [True] * count
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"Procfile": "web: gunicorn app:app\nworker: play --volume 80"},
+        {"start.sh": "docker run --volume pgdata:/data postgres\ngunicorn app:app"},
+    ],
+)
+def test_a_word_of_the_project_becomes_no_option(files):
+    assert "--volume" not in str(printed(APP | {"app.py": FLASK} | files))

@@ -51,6 +51,6 @@ def test_a_written_dockerfile_has_the_grace_period_or_names_it():
     compose = "services: {web: {image: python, command: 'gunicorn app:app', stop_grace_period: 3m}}"
     files = {"app.py": FLASK, "requirements.txt": "flask\ngunicorn", "compose.yaml": compose}
     assert RunFiles.among(version_of(files).files).launch.container.stop_grace_s == 180
-    warnings = version_of(files, command="flask run").warnings
+    warnings = version_of(files, command="flask run").findings
     assert "`idunno config shop --stop-timeout 180`" in str(unsupplied(warnings, ModelConfig(), "shop"))
     assert not unsupplied(warnings, ModelConfig(stop_timeout=180))

@@ -4,7 +4,6 @@ import pytest
 
 from idunno.models.hosted.changed_files import how_to_keep, path_to_keep
 from idunno.models.hosted.config import ModelConfig
-from idunno.planner.runs.remedies import options_in
 from idunno.planner.runs.supplied import unsupplied
 from idunno.planner.starts.volumes import unmounted
 
@@ -29,12 +28,12 @@ FILES = ["src/app.py", "weights/best.pt", "data/seed.csv"]
 def test_only_a_volume_with_data_is_suggested(volume, in_sandbox, in_container):
     for has_container, path in ((False, in_sandbox), (True, in_container)):
         line = unmounted("compose.yml", volume, "/app", FILES, in_container=has_container)
-        assert options_in([line]).volumes == {path} - {None}
+        assert set(line.remedy.volumes) == {path} - {None}
 
 
 def test_the_warning_has_the_name_and_ends_with_either_spelling():
     lines = [unmounted("Dockerfile", "/app/data", "/app", FILES, in_container=True)]
-    assert "`idunno config rag --volume data`" in unsupplied(lines, ModelConfig(volumes=("other",)), "rag")[0]
+    assert "`idunno config rag --volume data`" in unsupplied(lines, ModelConfig(volumes=("other",)), "rag")[0].text
     for path in ("data", "/app/data"):
         assert not unsupplied(lines, ModelConfig(volumes=(path,)))
 

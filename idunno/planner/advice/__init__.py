@@ -1,0 +1,1 @@
+"""Turns the findings of a deploy into the command to print."""

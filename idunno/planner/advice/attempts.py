@@ -1,0 +1,41 @@
+"""One way to deploy a project, and what its code needs beyond that."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from idunno.models.findings import Finding, Gain
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.repositories import Choices
+from idunno.planner.advice.guesses import guesses_for
+from idunno.planner.builds.build import Build
+from idunno.planner.builds.plans import plan_container
+from idunno.planner.builds.versions import container_version
+from idunno.planner.projects.find import find_project
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.supplied import unsupplied
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """The options of a deploy that was made or planned, and what it would lack."""
+
+    options: ProjectOptions
+    found: FoundModel | None = None  # None: it was refused
+    build: Build | None = None
+    guesses: Sequence[Finding] = ()  # from its code
+    findings: Sequence[Finding] = ()  # of its plan, and of its run
+
+
+def plan_attempt(options: ProjectOptions, found: FoundModel | None = None) -> Attempt:
+    """`found`: its files, if they are known. Raises InvalidArgument, OSError."""
+    build = None
+    if options.container:
+        plan = plan_container(options.path, options, lambda name, path: "")
+        found, build = found or container_version(plan, None), plan.build
+    found = found or find_project(Path(options.path), "", Choices(), options)
+    pythons = [Finding.outside_container(Gain.PYTHON, text) for text in found.other_pythons]
+    findings = unsupplied([*found.noted, *pythons, *found.findings], options.config)
+    return Attempt(options, found, build, list(guesses_for(options, found, build)), findings)

@@ -1,0 +1,138 @@
+"""Unites all that a deploy lacks into one command, so that its user needs no third attempt."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from idunno.models.findings import Finding, Gain, Kind, Offer, Remedy
+from idunno.models.hosted.changed_files import is_within
+from idunno.models.hosted.links import links_in
+from idunno.models.hosted.web import WEB
+from idunno.planner.advice.attempts import Attempt, plan_attempt
+from idunno.planner.builds.suggestions import suggest
+from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS, ProjectOptions
+
+
+@dataclass(frozen=True, slots=True)
+class WholeCommand:
+    """A deploy, and the setting that comes before it."""
+
+    options: ProjectOptions
+    volumes: Sequence[str]
+    guesses: Sequence[Finding]  # the reasons in the project's code
+    gains: Sequence[str] = ()  # of a container that it adds
+    links: Sequence[str] = ()
+
+    def lines(self) -> list[str]:
+        if not (self.volumes or self.links):
+            return [self.options.deploy_command()]
+        cluster = OTHER_WORDS.get()[:2] if OTHER_WORDS.get()[:1] == ("--cluster",) else ()
+        flags = [word for path in self.volumes for word in ("--volume", path)]
+        flags += [word for link in self.links for word in ("--link", link)]
+        setting = shlex.join(["idunno", "config", self.options.model, *cluster, *flags])
+        return [f"  {setting}", self.options.deploy_command()]
+
+
+def whole_commands(attempt: Attempt) -> list[WholeCommand]:
+    """One for each app that it could mean. Raises InvalidArgument, OSError."""
+    return _in_a_container(attempt, _lacks(attempt)) or [completed(attempt)]
+
+
+def completed_offer(offer: Offer, own: Attempt) -> list[WholeCommand]:
+    """For a command that a finding of the deploy offers, as with `--web` or `--relax`. It
+    stays in the sandbox if it can work there. Raises InvalidArgument, OSError."""
+    options = own.options.taking(offer)
+    if (options.path, options.web) == (own.options.path, own.options.web):
+        return [completed(replace(own, options=options))]
+    other = plan_attempt(options)
+    essential = (Gain.PROGRAMS, Gain.WEBSOCKETS, Gain.IMPLIED, Gain.PORTS, Gain.LINKS)
+    lacks = [one for one in _lacks(other) if one.remedy.container in essential]
+    return _in_a_container(other, lacks) or [completed(other)]
+
+
+def _lacks(attempt: Attempt) -> list[Finding]:
+    if attempt.options.container is not None:
+        return []
+    findings = [*attempt.findings, *attempt.guesses]
+    lacks = [one for gain in Gain for one in findings if one.remedy.container == gain]
+    if any(one.kind == Kind.REFUSED_CALL and one.remedy.container == Gain.OWN_IMAGE for one in lacks):
+        lacks = [one for one in lacks if one.remedy.container != Gain.OWN_IMAGE]  # the network explains that error
+    if attempt.options.ports_need_container and _needs_ports(attempt):
+        lacks.append(Finding.outside_container(Gain.PORTS, ""))
+    if attempt.found is None or attempt.found.runtime == WEB:
+        return lacks
+    # A container runs a server, and no model.py or model file.
+    return lacks if any(one.remedy.container == Gain.OWN_SERVER for one in lacks) else []
+
+
+def _needs_ports(attempt: Attempt) -> bool:
+    options = completed(attempt).options
+    return bool(options.access.ports or options.config.network)
+
+
+def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCommand]:
+    if not lacks or (suggestion := suggest(attempt.options, lacks)) is None:
+        return []
+    # A container has no more network than the sandbox, and its own build may download.
+    refusals = [one for one in attempt.findings if one.kind == Kind.REFUSED_CALL]
+    refusals += [one for one in lacks if one.remedy.links]
+    commands = []
+    for options in suggestion.choices:
+        planned = plan_attempt(options)
+        planned = replace(planned, findings=[*planned.findings, *refusals])
+        commands.append(replace(completed(planned), gains=suggestion.gains))
+    return commands
+
+
+def completed(attempt: Attempt) -> WholeCommand:
+    """With the remedies of its findings."""
+    findings = [*attempt.findings, *attempt.guesses]
+    # A volume would hide the next version of a database that is only read.
+    remedies = [one.remedy for one in findings if one.kind != Kind.DATABASE]
+    options = attempt.options
+    for remedy in remedies:
+        options = _with_remedy(options, remedy)
+    if attempt.found is not None:
+        options = replace(options, env_file=options.env_file or attempt.found.unused_env_file)
+    if volumes := _new_volumes(options, remedies):
+        options = _without_counts(options)
+    return WholeCommand(options, volumes, attempt.guesses, links=_new_links(options, findings))
+
+
+def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
+    """The user's own options win."""
+    if remedy.fetch and options.fetch is None and not options.warm:
+        options = replace(options, fetch=True)
+    ports = set(options.access.ports) | (set(remedy.ports) - set(options.config.network))
+    secrets = dict.fromkeys([*options.access.secrets, *remedy.secrets])
+    access = msgspec.structs.replace(options.access, ports=tuple(sorted(ports)), secrets=tuple(secrets))
+    return replace(options, access=access, env={**dict(remedy.env), **options.env})
+
+
+def _new_volumes(options: ProjectOptions, remedies: Sequence[Remedy]) -> list[str]:
+    volumes: list[str] = []
+    for path in sorted(path for remedy in remedies for path in remedy.volumes):  # a folder comes before its files
+        if not is_within(path, [*options.config.volumes, *volumes]):
+            volumes.append(path)
+    return volumes
+
+
+def _without_counts(options: ProjectOptions) -> ProjectOptions:
+    """A volume allows only one process."""
+    numbers = {flag: value for flag, value in options.serving.numbers.items() if flag not in COUNT_FLAGS}
+    return replace(options, serving=replace(options.serving, numbers=numbers))
+
+
+def _new_links(options: ProjectOptions, findings: Sequence[Finding]) -> list[str]:
+    """One for each host name that has none. Any link at its port takes a call to localhost."""
+    known, added = links_in(options.config.links), dict[str, str]()
+    for finding in findings if options.container else ():
+        for link in finding.remedy.links:
+            host, _, port = link.partition(":")
+            if not any(str(one.port) == port if finding.subject == "localhost" else one.host == host for one in known):
+                added[host] = link
+    return list(added.values())
