@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
+from typing import TypeVar
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
+
+E = TypeVar("E", bound=BaseException)
 
 
 class Kind(StrEnum):
@@ -143,8 +146,18 @@ class Refusal(InvalidArgument):
         return cls.of(Finding.outside_container(gain, text))
 
     @classmethod
+    def without_fetch(cls, text: str) -> Refusal:
+        return cls.of(Finding(Kind.OTHER, "", text, Remedy(fetch=True)))
+
+    @classmethod
     def offering(cls, text: str, offers: Iterable[Offer]) -> Refusal:
         return cls.of(Finding(Kind.OTHER, "", text, offers=tuple(offers)))
+
+
+def with_findings(error: E, *findings: Finding) -> E:
+    """The same error, of any class, with these causes too."""
+    vars(error)["findings"] = (*findings_of(error), *findings)
+    return error
 
 
 def findings_of(error: BaseException) -> Sequence[Finding]:

@@ -293,7 +293,6 @@ class Parts:
             self.context, config, self.introduction, sandboxes=platform.sandboxes, cores=config.cores or platform.cores
         )
         replays = ReplayService(self.context)
-        RefusalService(self.context)
         StopService(self.context)
         serve_parts(self.context)
         self._make_datasets(stored)
@@ -349,6 +348,7 @@ class Parts:
         self._second_sampler: SecondSampler = SecondSampler(
             self._runs, self.agent.context, self.agent.background, self.peers, self.server
         )
+        RefusalService(self.context, self.agent.loader)
         ExampleService(self.context, self.agent.host)
         DeviceUses(self.context, self.agent.host)
         self.proofs = Proofs(me, self.coordinator, self.agent, replays.records_of)

@@ -26,7 +26,9 @@ from idunno.formats.detection import kind_of_name
 from idunno.ipc.control import WORKING_FOLDER, Answer
 from idunno.ipc.masking import Mask
 from idunno.models.fetched.start_messages import Command, IsDownloading, LoadProject, Reply, RunPython, Send, line_of
+from idunno.models.findings import Gain
 from idunno.models.hosted.downloads import ONLINE_VARIABLES
+from idunno.models.hosted.link_advice import Advice
 from idunno.models.hosted.web import WEB, WebRequest, path_and_query
 from idunno.models.kinds import import_object
 from idunno.models.timeouts import TIMEOUT_MAX_S
@@ -34,7 +36,9 @@ from idunno.runner.adapters.code_errors import reason
 from idunno.runner.downloads.caches import keep_caches_in
 from idunno.runner.downloads.offline import use_fetched_files
 from idunno.runner.downloads.repeats import Receipts
+from idunno.runner.interface.causes import report_cause
 from idunno.runner.interface.download_calls import is_download
+from idunno.runner.interface.network_errors import chain_of
 from idunno.runner.interface.web import WebApp
 from idunno.runner.load import load_model
 from idunno.runner.requests import answer_example
@@ -68,7 +72,9 @@ class Project:
                     return Reply(is_downloading=_is_downloading())
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the client reports it
             why = str(error) if isinstance(error, IdunnoError) else reason(error, self._folder)
-            hint = f"; {ANY_PATH}" if "Permission denied: '/" in why else ""
+            hint = f"; {ANY_PATH}" if any(map(_is_of_fixed_path, chain_of(error))) else ""
+            if hint:
+                report_cause(Advice(gain=Gain.FILE_SYSTEM))
             return Reply(text.one_line(why, characters_max=SHOWN_MAX) + hint)
         return Reply()
 
@@ -97,6 +103,10 @@ class Project:
         except IdunnoError as error:
             return Reply(status=500, start=text.one_line(str(error)).encode())
         return Reply()
+
+
+def _is_of_fixed_path(error: BaseException) -> bool:
+    return isinstance(error, PermissionError) and os.path.isabs(str(error.filename))
 
 
 def _request(app: WebApp, command: Send) -> Reply:

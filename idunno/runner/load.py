@@ -14,7 +14,9 @@ from typing import Any, Final, TypeAlias
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.models.findings import Gain
 from idunno.models.hosted.execution import ModelPart
+from idunno.models.hosted.link_advice import Advice
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import entry_of, import_object, kind, models_in_use, settings_of
 from idunno.models.kinds.interface import Kind, Predictor, Setup
@@ -30,6 +32,7 @@ from idunno.runner.adapters.code_errors import reason
 from idunno.runner.adapters.plugin import PluginModel
 from idunno.runner.adapters.predictor import PredictorModel
 from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.interface.causes import report_cause, report_exception
 from idunno.runner.interface.model import Model, SelfDescribing
 from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.patching import hooks
@@ -92,14 +95,20 @@ def load_model(
     try:
         model, signature = _load(model_kind, setup, on_parts)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so
-        causes = [*(one for one in releases.finish() if one not in str(error)), *relaxed.hints(path, str(error))]
-        causes += other_pythons
+        different, hints = releases.finish(), list(relaxed.hints(path, error))
+        report_exception(error)
+        report_cause(Advice(relax=any(one.relax for one in hints)))
+        if different or other_pythons:
+            report_cause(Advice(gain=Gain.PYTHON))
+        causes = [one for one in different if one not in str(error)]
+        causes += [*(one.text for one in hints), *other_pythons]
         if not causes:
             raise
         raise ModelFailed("; ".join([str(error), *causes])) from error.__cause__
     different = releases.finish(may_load_later=runtime == WEB)
+    findings = (*signature.findings, *start.findings)
     warnings = (*signature.warnings, *relaxed.changes(path))
-    signature = replace(signature, differences=(*other_pythons, *start.differences))
+    signature = replace(signature, differences=(*other_pythons, *start.differences), findings=findings)
     return BatchedModel(model, replace(signature, mismatches=different, warnings=warnings))
 
 

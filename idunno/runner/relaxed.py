@@ -7,11 +7,14 @@ from pathlib import Path
 
 from idunno.base.text import some_of
 from idunno.models import requirements
+from idunno.models.hosted.link_advice import Advice
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.requirements import BUILD, CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
 from idunno.models.requirements.install_options import Lock
 from idunno.models.requirements.lines import name_of
 from idunno.models.requirements.stored import StoredRequirements
+from idunno.runner.interface.causes import library_errors
+from idunno.runner.interface.network_errors import chain_of
 
 
 def mode(folder: Path) -> str:
@@ -35,17 +38,20 @@ def changes(folder: Path) -> Iterator[str]:
         yield f"nothing is built: to keep a pin that only lacks a wheel, run {BUILD} with the workers' Python"
 
 
-def hints(folder: Path, error: str) -> Iterator[str]:
+def hints(folder: Path, error: BaseException) -> Iterator[Advice]:
     """What the choice of packages may have to do with a failed load."""
-    is_clash = "ImportError" in error or "binary incompatibility" in error
+    imports = [one for one in chain_of(error) if isinstance(one, ImportError)]
+    is_missing = any(isinstance(one, ModuleNotFoundError) for one in imports)
+    is_broken = any(not isinstance(one, ModuleNotFoundError) for one in imports)
+    is_clash = is_broken or any("binary incompatibility" in str(one) for one in library_errors(error))
     if is_clash and mode(folder) == FIT:
-        yield "if its pins do not work together, deploy it with --relax"
-    is_missing = "ModuleNotFoundError" in error
+        yield Advice("if its pins do not work together, deploy it with --relax", relax=True)
     if is_missing and (lock := _exact_lock(folder)):
-        yield f"{lock.name} is installed as it is: --group and --extra select more, and --relax adds dependencies that it lacks"
+        how = "--group and --extra select more, and --relax adds dependencies that it lacks"
+        yield Advice(f"{lock.name} is installed as it is: {how}", relax=True)
     if unmet := [wanted for wanted, installed in _unmet(folder).items() if is_missing != bool(installed)]:
         how = "left out" if is_missing else "changed"
-        yield f"--relax has {how} {some_of(unmet)}, which {BUILD} may build"
+        yield Advice(f"--relax has {how} {some_of(unmet)}, which {BUILD} may build")
 
 
 def _exact_lock(folder: Path) -> Lock | None:

@@ -34,6 +34,7 @@ from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.fetched import listing
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, Needs
 from idunno.models.hosted.web import WEB
@@ -67,11 +68,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             return text, text
         config = await config_of(cluster, found.model)
         settings = (await cluster.config(found.model)).settings if config else []
-        found = msgspec.structs.replace(
-            found,
-            differences=tuple(map(str, unsupplied(stored_findings(found.differences), config, found.model))),
-            warnings=tuple(map(str, unsupplied(stored_findings(found.warnings), config, found.model))),
-        )
+        found = _without_supplied(found, config)
         may_differ = found.in_place or found.execution.startswith(COMPILED)
         by_worker = (await cluster.status()).mismatched if may_differ else {}
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
@@ -104,7 +101,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
         document |= {"reason": why} if why else {}
         document |= {"config": config} if config else {}
-        document |= {"sandbox_warnings": warnings} if warnings else {}
+        document |= {"sandbox_warnings": list(map(str, warnings))} if warnings else {}
         document |= urls.json_fields()
         document |= fetched_json
         document |= {"one_process": app.one_process} if app else {}
@@ -119,9 +116,19 @@ def show_signature(model: str, *, as_toml: bool) -> None:
     result(document, lambda: click.echo(text, nl=False))
 
 
+def _without_supplied(found: ModelSignature, config: ModelConfig) -> ModelSignature:
+    """Without the differences and warnings that these settings have ended."""
+
+    def remaining(lines: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(map(str, unsupplied(stored_findings(lines, found.findings), config, found.model)))
+
+    return msgspec.structs.replace(found, differences=remaining(found.differences), warnings=remaining(found.warnings))
+
+
 def _json(found: ModelSignature) -> dict[str, Any]:
     """All fields, those with default values too."""
     parts = asdict(found)
+    del parts["findings"]  # its warnings and differences tell them
     order = ("model", "version", "state", "kind", "inputs", "outputs", "batched", "why", "versions")
     document = {name: parts.pop(name) for name in order} | parts
     document["inputs"] = [asdict(spec) for spec in found.inputs]

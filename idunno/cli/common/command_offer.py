@@ -14,6 +14,7 @@ from idunno.cli.common.running import can_ask, note, report_failure, work
 
 if TYPE_CHECKING:
     from idunno.client.deploy.hint import Hint
+    from idunno.models.findings import Finding
     from idunno.planner.advice.whole_command import WholeCommand
     from idunno.planner.runs.options import ProjectOptions
 
@@ -48,14 +49,13 @@ def offering_command(command: Callable[..., None]) -> Callable[..., None]:
     return run
 
 
-def late_hint(refusals: Collection[str]) -> str:
+def late_hint(refusals: Collection[Finding]) -> str:
     """The hint for what the sandbox has refused after the deploy, if it has given none."""
     from idunno.client.deploy.hint import HINTS
-    from idunno.planner.compat import findings_in
 
     if not (refusals and (hints := HINTS.get())):
         return ""
-    hints[-1].observed.extend(findings_in("\n".join(refusals)))
+    hints[-1].observed.extend(refusals)
     return hints[-1].text()
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -31,7 +31,13 @@ from idunno.client.hub.sources import source_of
 from idunno.client.serving.stored import is_stored, origin_of_version, stored_bytes, stored_run_files, with_given
 from idunno.client.sources import mlflow
 from idunno.client.sources import models as sources
-from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with
+from idunno.client.sources.provenance import (
+    Resolved,
+    fingerprint_of_identity,
+    fingerprint_with,
+    fingerprints_of_version,
+    with_differences,
+)
 from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
@@ -41,11 +47,13 @@ from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.launch import entry_in
+from idunno.models.kinds.launch import Start, entry_in
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import IMAGE, archive_in, is_image
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.scheduler.api.applications import (
+    STORED_MODEL,
+    ByVersion,
     ModelSettings,
     StoredModel,
 )
@@ -60,6 +68,7 @@ class Wanted(NamedTuple):
     fingerprint: str
     is_serving: bool = False  # by its files, so also if it was deployed without a fingerprint
     is_container: bool = False
+    old_fingerprints: Sequence[str] = ()  # those that release 0.6.0 may have recorded for it
 
 
 async def model_steps(
@@ -87,12 +96,13 @@ async def model_steps(
         await check_can_fetch(cluster, request.project, is_unattended=False)
     config = await config_of(cluster, name) if entry.config is None else entry.config  # as the deploy will find it
     provisions = await provisions_of(cluster, name, request.project, request.secrets, request.ports, config)
-    resolved, fingerprint, is_serving, is_container = await _wanted(cluster, entry, request, provisions, folder, stored)
+    wanted = await _wanted(cluster, entry, request, provisions, folder, stored)
+    resolved, is_serving = wanted.resolved, wanted.is_serving
     alias = resolved.followed
     provisions.check_source(resolved.source, alias)
     shown = f"{alias} ({resolved.source})" if alias else entry.path
     request = replace(request, path=replace(resolved, followed=FROM_FILE + alias, inherits_needs=False))
-    is_long = is_container or request.project.fetches  # then it must not be silent
+    is_long = wanted.is_container or request.project.fetches  # then it must not be silent
     listener = Listener(told=log.warning) if is_long else Listener()
     if stored is None:
         await machines.check(cluster, name, entry.needs)
@@ -110,8 +120,11 @@ async def model_steps(
         others = [past for past in history.deploys if past.version != history.serving]
         history = msgspec.structs.replace(history, deploys=others)
     if entry.canary or entry.strict or entry.path.startswith(mlflow.PREFIXES):
-        fingerprint = fingerprint_with(provisions.fingerprint(fingerprint), entry.needs, provisions.access)
-        verdict = rollouts.decide(history, fingerprint, alias, is_serving=is_serving)
+        fingerprint, *old = (
+            fingerprint_with(provisions.fingerprint(one), entry.needs, provisions.access)
+            for one in (wanted.fingerprint, *wanted.old_fingerprints)
+        )
+        verdict = rollouts.decide(history, fingerprint, alias, is_serving=is_serving, old=old)
         if verdict.why_not:
             told(f"model {name}: {shown} {verdict.why_not}")
             return _steps_without_deploy(cluster, entry, stored, verdict)
@@ -246,9 +259,22 @@ async def _wanted(
     request = replace(request, project=project_at(resolved, request, provisions))
     async with AsyncExitStack() as copies:
         found = await find_files(cluster, resolved, request, Listener(), copies)
-        fingerprint = await asyncio.to_thread(fingerprint_of_files, found)
+        wordings = await _old_wordings(cluster, found, stored) if entry.canary or entry.strict else ()
+        fingerprint, *old = await asyncio.to_thread(fingerprints_of_version, found, wordings)
         found = await compat.with_installable_lock(cluster, found)
-        return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored))
+        return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored), old_fingerprints=old)
+
+
+async def _old_wordings(cluster: Client, found: FoundModel, stored: StoredModel | None) -> set[tuple[str, ...]]:
+    """The differences of this app and of its kept versions. Fingerprints of 0.6.0 include them."""
+    if stored is None or found.runtime != WEB:
+        return set()
+    starts = [await asyncio.to_thread(lambda: found.run_files.launch.start)]
+    for version in stored.versions:
+        with suppress(NotFound):  # it has just been removed
+            other = await cluster._call(STORED_MODEL, ByVersion(stored.settings.model, version))
+            starts.append(entry_in(await stored_bytes(cluster, other, ENTRY) or b"{}").launch.start)
+    return {start.differences for start in starts if start is not None}
 
 
 def _from_folder(path: str, folder: Path) -> str | Path:
@@ -273,5 +299,7 @@ async def _is_version(cluster: Client, found: FoundModel, stored: StoredModel | 
     if found.conversion is not None:
         return await origin_of_version(cluster, stored) == found.origin()
     if stored is not None and stored.runtime == WEB:  # the same files are the same version, by whichever options
-        found = with_given(found, entry_in(await stored_bytes(cluster, stored, ENTRY) or b"{}").given)
+        old = entry_in(await stored_bytes(cluster, stored, ENTRY) or b"{}")
+        start = old.launch.start or Start()  # its differences change nothing that runs
+        found = with_differences(with_given(found, old.given), start.differences, start.findings)
     return stored is not None and await asyncio.to_thread(is_stored, found, stored)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from idunno.scheduler.api.applications import DeployHistory
@@ -20,9 +21,12 @@ class Verdict(NamedTuple):
     may_configure: bool = False  # the file's settings are meant for the serving version
 
 
-def decide(history: DeployHistory, fingerprint: str, alias: str, *, is_serving: bool = False) -> Verdict:
-    """`is_serving`: the serving version is known to be this model, also without a fingerprint."""
-    same = {past.version: past for past in history.deploys if past.fingerprint == fingerprint}
+def decide(
+    history: DeployHistory, fingerprint: str, alias: str, *, is_serving: bool = False, old: Sequence[str] = ()
+) -> Verdict:
+    """`is_serving`: the serving version is known to be this model, also without a fingerprint.
+    `old`: the fingerprints that an earlier release may have given it."""
+    same = {past.version: past for past in history.deploys if past.fingerprint in (fingerprint, *old)}
     if history.coming in same:
         return Verdict(f"is in a rollout as version {history.coming}")
     # A rule must not promote what is no longer asked for. Rollouts begun by hand stay.

@@ -12,6 +12,7 @@ from idunno.client.deploy.dropping import announce_dropped
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import Listener
 from idunno.features.secrets.client.deploying import late_variables_note
+from idunno.models.findings import Finding, Gain
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, entries
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.hosted.web import WEB
@@ -32,7 +33,7 @@ def announce_plan(plan: VersionPlan, listener: Listener) -> None:
         tell = listener.warn if plan.spec.overridden else listener.inform
         tell(settings_note(plan.request.model, plan.spec))
     if plan.spec.config.links and plan.spec.launch.container is None:
-        listener.warn(f"warning: {unused_links(plan.request.model)}")
+        listener.report(Finding.outside_container(Gain.LINKS, unused_links(plan.request.model)))
     announce_dropped(plan.request.model, plan.dropped, listener, is_declared=plan.source.is_declared)
 
 

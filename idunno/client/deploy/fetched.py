@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from idunno.base.errors import ModelFailed
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import Base
 from idunno.client.deploy.checking import Checked
@@ -44,9 +43,5 @@ async def add_fetched(
     spec = await in_thread(run_spec, found.runtime, found.run_files, flags, checked.provisions.config)
     step = FetchStep(Project(found, source.project, spec, source.build), checked.earlier, export)
     scratch, progress = copies.enter_context(scratch_folder()), Progress(listener.inform, listener.building)
-    try:
-        found = await step.run(scratch, client._deadline(STEP_S).total_s, progress, listener.relay)
-    except ModelFailed as error:
-        listener.observe("\n".join([str(error), *getattr(error, "__notes__", ())]))
-        raise
+    found = await step.run(scratch, client._deadline(STEP_S).total_s, progress, listener.warn, listener.found)
     return replace(source, found=found)

@@ -18,15 +18,18 @@ from idunno.client.deploy.finding import Source
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.serving.stored import serving_version, with_given
 from idunno.client.sources import models as sources
+from idunno.client.sources.provenance import with_differences
 from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.features.secrets.client.deploying import check_variables
+from idunno.models.findings import Finding
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.kinds.launch import GivenOptions, entry_in
+from idunno.models.kinds.launch import GivenOptions, Start, entry_in
+from idunno.planner.compat import is_told_by_sentence
 from idunno.planner.runs.dropped import Dropped
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.planner.runs.supplied import unsupplied
@@ -83,7 +86,10 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
             f"warning: {request.model} is a web app, and becomes a model of kind {spec.runtime}, without its routes"
         )
         found = replace(found, notes=[*found.notes, warning])
-    found = with_given(found, await asyncio.to_thread(_given_options, source))
+    given = await asyncio.to_thread(_given_options, source)
+    found = with_given(found, given)
+    if (start := spec.launch.start) is not None:
+        found = with_differences(found, start.differences, _stored_findings(source, start, given))
     return VersionPlan(request, checked, replace(source, found=found), spec, needs, choice, dropped)
 
 
@@ -107,6 +113,13 @@ def _given_options(source: Source) -> GivenOptions | None:
     )
     # `apply` of release 0.6.0 takes a record for a change of the files.
     return None if source.is_declared and given == GivenOptions() else given
+
+
+def _stored_findings(source: Source, start: Start, given: GivenOptions | None) -> list[Finding]:
+    """The version's differences as data, unless only that would make `apply` of 0.6.0 redeploy."""
+    findings = [one.public for one in source.found.findings if str(one.public) in start.differences]
+    has_old_bytes = given is None and source.found.image is None
+    return [] if has_old_bytes and all(map(is_told_by_sentence, findings)) else findings
 
 
 def _name_in_project(file: Path, deployed: Path) -> str:

@@ -5,27 +5,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
 
 from idunno.base.errors import IdunnoError, Incompatible
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base, Deadline
+from idunno.client.deploy.hint import IS_TRIAL
 from idunno.client.deploy.planning import VersionPlan
 from idunno.client.deploy.request import Listener, Rollout
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.model_files import new_owner_in_words
 from idunno.client.serving.signatures import deploy_notices, stored_signature, vectors_notice
 from idunno.features.machines import client as machines
-from idunno.features.refusals.client import warn_of_refusals
+from idunno.features.refusals.client import refusals_of
 from idunno.features.replay.core import fails_all, in_words, needs_warning
+from idunno.models.findings import Finding, Gain
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.launch import START_SINCE, Start
 from idunno.models.signature import Signature, takes_raw
 from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.calls import VERSIONS, ByModel, ModelInfo
-
-UNTRIED: Final = "was not tried: it has loaded, but has answered no request"
 
 
 async def report_version(
@@ -40,9 +39,8 @@ async def report_version(
 
     signature = await stored_signature(client, model, info.version, deadline)
     if signature is not None:
-        for text in deploy_notices(model, signature):
-            listener.relay(text)
-    await warn_of_refusals(client, model, info.version, listener.relay)
+        report_signature(plan, signature, listener)
+    listener.report(*await refusals_of(client, model, info.version))
     if text := await machines.gpu_warning(client, info, deadline):
         listener.warn(text)
 
@@ -53,14 +51,23 @@ async def report_version(
             listener.warn(text)
     if not plan.spec.config.volumes:  # a replay would write to them
         _report_replay(info, before, rollout, listener)
-    if not plan.source.checks and (text := _untried_notice(info, signature, plan.spec)):
+    is_tried = plan.source.checks or IS_TRIAL.get()  # a trial sends its request next
+    if not is_tried and (text := _untried_notice(info, signature, plan.spec)):
         listener.inform(_health_notice(info, plan.spec) or text)
 
     for text in await last_warnings(client, plan.source.found, signature):
-        if text not in plan.source.found.warnings:
-            listener.observe(text)
         gap = "\n" if "\n" in text else ""
         listener.warn(f"warning: {text}{gap}")
+
+
+def report_signature(plan: VersionPlan, signature: Signature, listener: Listener) -> None:
+    for text in deploy_notices(plan.request.model, signature):
+        listener.warn(text)
+    # A worker adds only the differences of its Python. Another one may have the releases of a file.
+    declared = (plan.spec.launch.start or Start()).differences
+    for text in (*signature.differences, *(signature.mismatches or ())):
+        if text not in declared:
+            listener.found(Finding.outside_container(Gain.PYTHON, text))
 
 
 def _report_replay(info: ModelInfo, predecessor: int, rollout: Rollout, listener: Listener) -> None:
@@ -113,7 +120,7 @@ def _untried_notice(info: ModelInfo, signature: Signature | None, spec: RunSpec)
         return ""
     takes_rows = signature.kind != WEB or signature.route
     how = "call it, or deploy with `--expect FILE`" if takes_rows else "call it to see that it works"
-    return f"version {info.version} {UNTRIED}; {how}"
+    return f"version {info.version} was not tried: it has loaded, but has answered no request; {how}"
 
 
 async def last_warnings(client: Base, found: FoundModel, signature: Signature | None) -> list[str]:

@@ -78,14 +78,8 @@ class Listener:
     def warn(self, text: str) -> None:
         (self.told or log.warning)(self.completed(text))
 
-    def observe(self, text: str) -> None:
-        """Take the findings in a worker's text."""
-        from idunno.planner.compat import findings_in  # it would slow other commands
-
-        for finding in findings_in(text):
+    def report(self, *findings: Finding) -> None:
+        """Warn of what the run has shown."""
+        for finding in findings:
             self.found(finding)
-
-    def relay(self, text: str) -> None:
-        """Pass on a worker's warning."""
-        self.observe(text)
-        self.warn(text)
+            self.warn(f"warning: {finding}")

@@ -15,7 +15,7 @@ from idunno.client.serving.model_files import discard_model, owner_of, put_model
 from idunno.client.serving.signatures import store_reference
 from idunno.client.sources.provenance import fingerprint_with
 from idunno.features.machines import client as machines
-from idunno.features.refusals.client import warn_of_changed_files
+from idunno.features.refusals.client import changed_files
 from idunno.scheduler.api.calls import DEPLOY, DEPLOY_GUARDED, DeployModel, FileVersion, ModelInfo
 
 
@@ -69,7 +69,7 @@ async def submit_version(
     try:
         owner = await owner_of(client, model)
         if owner:
-            await warn_of_changed_files(client, model, listener.relay)
+            listener.report(*await changed_files(client, model))
         info = await client._call(DEPLOY_GUARDED if message.strict or message.rule else DEPLOY, message, deadline)
     except IdunnoError as error:
         await discard_model(client, upload.files, error)

@@ -10,15 +10,23 @@ from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
+from idunno.client.deploy.reporting import report_signature
 from idunno.client.deploy.request import Listener
 from idunno.client.deploy.setup_progress import reporting_setup
 from idunno.client.serving.failures import shortened
-from idunno.client.serving.signatures import deploy_notices
 from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client.gate import Gate
-from idunno.features.refusals.client import warn_of_refusals
+from idunno.features.refusals.client import failure_of
 from idunno.models.fetched.record import FETCHED_FOLDER
-from idunno.models.findings import Finding, Kind, Offer, offered_commands, offers_in
+from idunno.models.findings import (
+    Finding,
+    Kind,
+    Offer,
+    findings_of,
+    offered_commands,
+    offers_in,
+    with_findings,
+)
 from idunno.models.kinds import FoundModel
 from idunno.planner.builds.places import IMAGE, archive_in, is_image
 from idunno.planner.runs.options import ProjectOptions
@@ -40,25 +48,33 @@ async def await_version(
     model, version, source = plan.request.model, submitted.info.version, plan.source
     gate = Gate(client, model, version, deadline)
     told = source.found.notes
-    async with reporting_setup(client.session, model, version, deadline, listener.inform, listener.relay, told):
+    async with reporting_setup(client.session, model, version, deadline, listener.inform, listener.warn, told):
         deployed = until_deployed(client, submitted.info, deadline, listener.progress, submitted.message)
         try:
             info = await (gate.during(deployed, source.checks) if source.checks else deployed)
         except IdunnoError as error:
             if isinstance(error, ModelFailed):
-                await warn_of_refusals(client, model, version, listener.relay, error)
-                listener.observe("\n".join([str(error), *getattr(error, "__notes__", ())]))
+                await _add_causes(client, model, version, error, listener)
                 offers = explain_failure(error, source.found, source.project)
                 listener.found(Finding(Kind.FAILED_LOAD, "", "", offers=offers))
             if gate.signature is not None:  # a refused version stores none, but its warnings may name the cause
-                for text in deploy_notices(model, gate.signature):
-                    listener.relay(text)
+                report_signature(plan, gate.signature, listener)
             raise
     if info.version != version:
         listener.inform(f"version {version} gave way to version {info.version}, which has the same content and options")
     for text in gate.results:
         listener.inform(f"version {info.version} {text}")
     return info
+
+
+async def _add_causes(client: Base, model: str, version: int, error: ModelFailed, listener: Listener) -> None:
+    """The error's notes have the end of the log, whose refusals are not repeated."""
+    refusals, causes = await failure_of(client, model, version, error)
+    with_findings(error, *refusals, *causes)
+    shown = "\n".join(getattr(error, "__notes__", ()))
+    for refusal in refusals:
+        if str(refusal) not in shown:
+            listener.warn(f"warning: {refusal}")
 
 
 async def until_deployed(
@@ -119,13 +135,11 @@ async def _is_repeated_by(client: Base, sent: DeployModel, version: int) -> bool
 
 def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> tuple[Offer, ...]:
     """Add what the version lacked to the error, and the deploys to try next, which it returns."""
-    from idunno.planner.compat import findings_in  # it would slow other commands
-
     pythons = [text for text in found.other_pythons if text not in str(error)]
     lines = [f"warning: {text}" for text in (*pythons, *found.warnings)]
     if is_image(project.path) and "model.toml" in str(error):
         lines.insert(0, _place_of_toml(project.path))
-    offers = _next_deploys(found, project, findings_in(str(error)))
+    offers = _next_deploys(found, project, findings_of(error))
     if offers and found.app_commands:
         lines = [line.replace(found.app_commands, offered_commands(offers)) for line in lines]
     elif offers:

@@ -30,6 +30,7 @@ from idunno.models.fetched.record import Index
 from idunno.models.fetched.selection import select
 from idunno.models.fetched.staleness import app_files
 from idunno.models.fetched.warm import PAGE
+from idunno.models.findings import Finding
 from idunno.models.hosted.downloads import is_download
 from idunno.models.images.archive import SavedImage
 from idunno.models.timeouts import LOAD_S
@@ -39,10 +40,16 @@ class Fetch:
     """One run of `--fetch`. It raises ModelFailed, InvalidArgument, Unavailable, OSError."""
 
     def __init__(
-        self, project: Project, scratch: Path, timeout_s: float, progress: Progress, warn: Callable[[str], None]
+        self,
+        project: Project,
+        scratch: Path,
+        timeout_s: float,
+        progress: Progress,
+        warn: Callable[[str], None],
+        on_finding: Callable[[Finding], None],
     ) -> None:
         self._project, self._scratch, self._timeout_s = project, scratch, timeout_s
-        self._progress, self._tell = progress, warn
+        self._progress, self._tell, self._on_refusal = progress, warn, on_finding
         self._requests, self._examples = project.requests(), project.example_requests()
         self._repeatable = [one for one in project.downloads if one.code]
         self._has_script = project.framework == "Streamlit"
@@ -70,7 +77,9 @@ class Fetch:
             show(self._output[-1])
 
         spec, values = self._project.spec, self._variables.values
-        return StartSettings(spec, values, self._certificates, self._scratch, self._timeout_s, self._inform, on_line)
+        return StartSettings(
+            spec, values, self._certificates, self._scratch, self._timeout_s, self._inform, on_line, self._on_refusal
+        )
 
     async def _in_sandbox(self, settings: StartSettings) -> FetchedFiles:
         from idunno.client.fetching.sandbox import started_in_sandbox  # it needs Linux

@@ -24,12 +24,12 @@ from idunno.models.fetched.archives import Added, Archive
 from idunno.models.fetched.record import PROJECT
 from idunno.models.fetched.start_messages import LINE_BYTES_MAX, Reply, line_of
 from idunno.models.fetched.warm import WarmRequest
-from idunno.models.hosted.downloads import MISSED, OFFLINE_CALL, offline_variables
+from idunno.models.findings import Finding, with_findings
+from idunno.models.hosted.downloads import offline_variables
 from idunno.models.kinds import FoundModel
 from idunno.models.requirements.pip_settings import PROXIES
 
 HELPER: Final = "idunno.worker.fetching.main"
-_REFUSALS: Final = ("warning: the sandbox refused", f"warning: {MISSED}", f"warning: {OFFLINE_CALL}")
 PROGRESS_S: Final = 2.0
 PROGRESS_BYTES: Final = 10**6
 EXIT_S: Final = 2.0
@@ -50,12 +50,22 @@ async def started_in_sandbox(
         project = SandboxedProject(found, settings, offline_with)
         await project.start_helper(cleanup)
         try:
-            async with asyncio.timeout(settings.timeout_s):
-                await project.load()
-        except TimeoutError:
-            raise ModelFailed(f"it has not started within {settings.timeout_s:g} s; give a longer timeout") from None
-        yield project
+            await _load_within(project, settings.timeout_s)
+            yield project
+        except ModelFailed as error:
+            if project.is_set_up.is_set():  # else the helper is still installing
+                await project.stop()  # for its last lines, and the causes
+            with_findings(error, *project.causes)
+            raise
         await project.stop()  # for its last warnings
+
+
+async def _load_within(project: SandboxedProject, timeout_s: float) -> None:
+    try:
+        async with asyncio.timeout(timeout_s):
+            await project.load()
+    except TimeoutError:
+        raise ModelFailed(f"it has not started within {timeout_s:g} s; give a longer timeout") from None
 
 
 class SandboxedProject:
@@ -66,9 +76,10 @@ class SandboxedProject:
         self._found, self._settings = found, settings
         self._secrets = [name for name in settings.spec.secrets if name in settings.variables]
         self._home: Path | None = None
-        self._is_set_up = asyncio.Event()  # or it has failed
+        self.is_set_up = asyncio.Event()  # or it has failed
         self._turn = asyncio.Lock()
         self._busy_checks = 0
+        self.causes: Sequence[Finding] = ()  # of a failure; they are known after `stop`
 
     async def start_helper(self, cleanup: AsyncExitStack) -> None:
         cache = locked_cache(cleanup.enter_context(ExitStack()))
@@ -94,7 +105,7 @@ class SandboxedProject:
         self._orders.write(line_of(self._plan))
 
     async def load(self) -> None:
-        await self._is_set_up.wait()
+        await self.is_set_up.wait()
         spec, variables = self._settings.spec, dict(self._settings.variables)
         if self._archives is not None:
             variables |= {name: spec.variables.get(name, value) for name, value in offline_variables().items()}
@@ -106,7 +117,6 @@ class SandboxedProject:
         )
         reply = await self._call(load)
         if reply.error:
-            await self.stop()  # for its last lines
             raise ModelFailed(escaped(reply.error))
 
     async def send(self, request: WarmRequest) -> Response:
@@ -182,17 +192,20 @@ class SandboxedProject:
             async for line in self._helper.stdout:
                 event = msgspec.json.decode(line, type=messages.Event)
                 if event.kind == "ended":
+                    self.causes = event.findings
                     return event.text
                 self._on_event(event)
             return "idunno's helper process was killed"
         finally:
-            self._is_set_up.set()
+            self.is_set_up.set()
 
     def _on_event(self, event: messages.Event) -> None:
         if event.kind == "started":
             self._home = Path(event.text)
-            self._is_set_up.set()
-        elif event.kind != "line" or event.text.startswith(_REFUSALS):
+            self.is_set_up.set()
+        elif event.kind != "line":
+            for finding in event.findings:
+                self._settings.on_refusal(finding)
             self._settings.inform(escaped(event.text))
         elif text := event.text.replace(f"{self._home}/{PROJECT}/", "").rstrip():
             self._settings.on_line(escaped(text))
@@ -200,7 +213,7 @@ class SandboxedProject:
     async def stop(self) -> str:
         if not self._ending.done():
             self._orders.write(b"\n")
-        return await asyncio.wait_for(self._ending, STOP_S)
+        return await asyncio.wait_for(asyncio.shield(self._ending), STOP_S)
 
     async def _stop_helper(self) -> None:
         self._orders.close()

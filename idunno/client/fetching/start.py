@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, Protocol
 
 from idunno.models.fetched.archives import Added
 from idunno.models.fetched.warm import WarmRequest
+from idunno.models.findings import Finding
 from idunno.planner.runs.spec import RunSpec
 
 STEP_S: Final = 3600.0
@@ -27,6 +28,7 @@ class StartSettings:
     timeout_s: float  # of each step
     inform: Callable[[str], None]
     on_line: Callable[[str], None]  # takes each line that the project prints
+    on_refusal: Callable[[Finding], None] = lambda finding: None  # `inform` gets its sentence
 
 
 CERTIFICATE_VARIABLES: Final = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")

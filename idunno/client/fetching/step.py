@@ -28,14 +28,22 @@ class FetchStep:
     earlier: Earlier | None
     export: Path | None
 
-    async def run(self, scratch: Path, timeout_s: float, progress: Progress, warn: Callable[[str], None]) -> FoundModel:
+    async def run(
+        self,
+        scratch: Path,
+        timeout_s: float,
+        progress: Progress,
+        warn: Callable[[str], None],
+        on_finding: Callable[[Finding], None],
+    ) -> FoundModel:
         project = self.project
         try:
             if (kept := await in_thread(self._kept)) is not None:
                 found = await in_thread(with_files, project, kept, scratch)
                 progress.inform(self._note(kept))
-                for text in await in_thread(self._warnings, kept):
-                    warn(f"warning: {text}")
+                for finding in await in_thread(self._warnings, kept):
+                    on_finding(finding)
+                    warn(f"warning: {finding}")
                 return found
         except Misfit as misfit:
             if not project.options.fetches:
@@ -43,7 +51,7 @@ class FetchStep:
             progress.inform(f"its files are fetched again, because {misfit}")
         if not project.options.fetches:
             return project.found
-        fetch = await in_thread(Fetch, project, scratch, timeout_s, progress, warn)
+        fetch = await in_thread(Fetch, project, scratch, timeout_s, progress, warn, on_finding)
         return await in_thread(with_files, project, await fetch.run(), scratch)
 
     def planned(self) -> FoundModel:

@@ -20,7 +20,11 @@ from idunno.client.files.remote import as_remote, is_in_bucket, local_copy
 from idunno.client.files.transfer import Progress
 from idunno.client.hub.sources import source_of
 from idunno.client.sources import mlflow
-from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity
+from idunno.client.sources.provenance import (
+    Resolved,
+    fingerprint_of_identity,
+    fingerprints_of_version,
+)
 from idunno.connectors.registry import connector_of, without_secrets
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
@@ -100,4 +104,5 @@ async def provenance(resolved: Resolved, found: FoundModel, api: str, choices: C
         return origin.source, fingerprint_of_identity(origin.source, api, origin.choices)
     if resolved.identity:
         return resolved.source, fingerprint_of_identity(resolved.identity, api, choices)
-    return resolved.source, await asyncio.to_thread(fingerprint_of_files, found)
+    (fingerprint,) = await asyncio.to_thread(fingerprints_of_version, found)
+    return resolved.source, fingerprint

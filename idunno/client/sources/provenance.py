@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+import msgspec
 from blake3 import blake3
 
+from idunno.models.findings import Finding
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.kinds import FoundModel
+from idunno.models.kinds.files import made_file
+from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.repositories import Choices
 
@@ -40,6 +44,29 @@ def fingerprint_of_identity(identity: str, api: str, choices: Choices) -> str:
 def fingerprint_of_files(found: FoundModel) -> str:
     """Raises OSError."""
     return _hash({file.name: _content_hash(file) for file in found.files})
+
+
+def fingerprints_of_version(found: FoundModel, wordings: Iterable[Sequence[str]] = ()) -> list[str]:
+    """Its fingerprint, for which differences do not count. Then those that release 0.6.0 would have
+    recorded with each of these lists of differences. Raises OSError."""
+    hashes = {file.name: _content_hash(file) for file in found.files}
+    fingerprints = []
+    for differences in ((), *wordings):
+        files = with_differences(found, differences).files
+        fingerprints.append(_hash(hashes | {file.name: _content_hash(file) for file in files if file.name == ENTRY}))
+    return fingerprints
+
+
+def with_differences(found: FoundModel, sentences: Sequence[str], findings: Sequence[Finding] = ()) -> FoundModel:
+    """The version, with these in the ENTRY that discovery has written for an app."""
+    files = {file.name: file for file in found.files}
+    if ENTRY not in files or files[ENTRY].path or (start := found.run_files.launch.start) is None:
+        return found
+    start = msgspec.structs.replace(start, differences=tuple(sentences), findings=tuple(findings))
+    entry = json.loads(files[ENTRY].content)
+    entry["launch"]["start"] = msgspec.to_builtins(start, order="sorted")
+    files[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
+    return replace(found, files=list(files.values()))
 
 
 def fingerprint_with(fingerprint: str, given: StatedNeeds, access: Access = NO_ACCESS) -> str:

@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.models.findings import Finding
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Method, Role
 
@@ -18,6 +19,8 @@ class VersionReport(msgspec.Struct, frozen=True):
     changed: list[str] = []  # files of running processes
     discarded: list[str] = []  # files of processes that have ended
     to_keep: list[str] = []  # the paths for a volume that would keep both
+    findings: list[Finding] = []  # the refusals as data, except those on nodes of 0.6.0
+    causes: list[Finding] = []  # of its exceptions and failed installs; they count only if its deploy fails
 
 
 class SandboxReport(msgspec.Struct, frozen=True):
@@ -25,6 +28,7 @@ class SandboxReport(msgspec.Struct, frozen=True):
     silent: list[str] = []  # the model's workers that are slow, down or of an earlier release
     closed_links: list[str] = []  # why its links, or those to it, lead nowhere
     has_unused_links: bool = False  # its serving version has no container
+    has_causes: bool = False  # False: a node of an earlier release may have told them only in its error
 
 
 SANDBOX_REPORT: Final = Method("model.sandbox-report", ByModel, SandboxReport, Role.READER)

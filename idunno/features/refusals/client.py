@@ -10,17 +10,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import IdunnoError
 from idunno.client.connection.base import Base
 from idunno.client.serving.stored import serving_flags, serving_version, stored_spec
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
-from idunno.models.findings import Gain
+from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.changed_files import how_to_keep, listed
+from idunno.models.hosted.changed_files import how_to_keep, listed, volumes_for
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
-from idunno.planner.compat import findings_in
+from idunno.planner.compat import causes_in, refusal_findings, stored_findings
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.calls import ByModel
 
@@ -29,58 +31,66 @@ log = logging.getLogger("idunno.client")
 REPORT_S: Final = 5.0
 
 
-async def warn_of_refusals(
-    client: Base, model: str, version: int, warn: Callable[[str], None], failure: Exception | None = None
-) -> None:
-    """`failure`: that of the deploy. Its notes have the end of the log, which is not repeated."""
-    shown = "\n".join(getattr(failure, "__notes__", ()))
+async def refusals_of(client: Base, model: str, version: int) -> list[Finding]:
+    """What a version's processes were refused, and which links lead nowhere."""
+    return _refusals(await _report(client, model), version)
+
+
+async def failure_of(client: Base, model: str, version: int, error: Exception) -> tuple[list[Finding], list[Finding]]:
+    """The refusals of a version whose deploy has failed, and the causes of that error."""
     found = await _report(client, model)
-    for text in found.closed_links:
-        warn(f"warning: {text}")
-    for report in found.versions:
-        if report.version == version:
-            for refusal in report.refusals:
-                if refusal not in shown:
-                    warn(f"warning: {refusal}")
+    causes = [cause for report in found.versions if report.version == version for cause in report.causes]
+    if not (causes or found.has_causes):
+        causes = causes_in(str(error))
+    return _refusals(found, version), causes
+
+
+def _refusals(found: SandboxReport, version: int) -> list[Finding]:
+    report = next((one for one in found.versions if one.version == version), VersionReport(version))
+    return [*map(Finding.plain, found.closed_links), *refusal_findings(report.refusals, report.findings)]
+
+
+async def changed_files(client: Base, model: str) -> list[Finding]:
+    """What is lost when the model's processes are replaced."""
+    return [_changed(model, report) for report in (await _report(client, model)).versions if report.changed]
 
 
 async def warn_of_changed_files(client: Base, model: str, warn: Callable[[str], None]) -> None:
     """Call it before the model's processes are replaced."""
-    for report in (await _report(client, model)).versions:
-        if report.changed:
-            warn(f"warning: {_changed(model, report)}")
+    for finding in await changed_files(client, model):
+        warn(f"warning: {finding}")
 
 
-async def sandbox_warnings(client: Base, model: str, version: int) -> list[str]:
+async def sandbox_warnings(client: Base, model: str, version: int) -> list[Finding]:
     """The refusals of this version and of later ones, such as a canary, and the files of all."""
     try:
         found = await client.session.call(SANDBOX_REPORT, ByModel(model), timeout_s=REPORT_S)
     except IdunnoError as error:
-        return [f"refusals and changed files are not known: {error}"]
-    warnings = [*found.closed_links, *([unused_links(model)] if found.has_unused_links else [])]
+        return [Finding.plain(f"refusals and changed files are not known: {error}")]
+    warnings = list(map(Finding.plain, found.closed_links))
+    if found.has_unused_links:
+        warnings.append(Finding.outside_container(Gain.LINKS, unused_links(model)))
     for report in found.versions:
+        refusals = refusal_findings(report.refusals, report.findings)
         if report.version == version:
-            warnings += report.refusals
+            warnings += refusals
         elif report.version > version:
-            warnings += [f"in version {report.version}, {refusal}" for refusal in report.refusals]
+            warnings += [msgspec.structs.replace(one, text=f"in version {report.version}, {one}") for one in refusals]
         if report.changed:
             warnings.append(_changed(model, report))
         if report.discarded:
             files = listed(report.discarded)
-            warnings.append(
-                f"a process of version {report.version} has ended, and its changes to {files} were discarded: "
-                + how_to_keep(model, report.to_keep)
-            )
-    if found.silent:
-        warnings.append(f"refusals and changed files on {', '.join(found.silent)} are not known: see `idunno members`")
+            loss = f"a process of version {report.version} has ended, and its changes to {files} were discarded"
+            warnings.append(_lacking_volume(loss, model, report))
+    if nodes := ", ".join(found.silent):
+        warnings.append(Finding.plain(f"refusals and changed files on {nodes} are not known: see `idunno members`"))
     return warnings
 
 
 async def command_advice(
-    client: Base, model: str, warnings: Sequence[str], config: ModelConfig, *, is_app: bool
+    client: Base, model: str, findings: Sequence[Finding], config: ModelConfig, *, is_app: bool
 ) -> list[str]:
-    """The lines with one command for all that the warnings ask for, if that takes a deploy."""
-    findings = findings_in("\n".join(warnings))
+    """The lines with one command for all that the findings ask for, if that takes a deploy."""
     needs_fetch = any(one.remedy.fetch for one in findings)
     gains = sorted({one.remedy.container for one in findings} & {Gain.PROGRAMS, Gain.LINKS})
     needs_container = is_app and bool(gains)
@@ -108,7 +118,7 @@ def stored_options(
     """The options that a stored version records. `in_container`: it is to move into one, where a
     Dockerfile says itself which app starts."""
     start = launch.start or Start()
-    sources = [*files, *start.pythons, *(line.partition(": ")[0] for line in start.differences)]
+    sources = [*files, *start.pythons, *(one.file for one in stored_findings(start.differences, start.findings))]
     uses_dockerfile = in_container and any(re.search("(?i)(docker|container)file", name) for name in sources)
     names_app = launch.app and not (launch.container or uses_dockerfile or start.server == RUNSERVER)
     flags = launch.container.flags if launch.container else ()
@@ -137,11 +147,17 @@ def _app_by_file(launch: Launch, files: Collection[str]) -> str:
     return f"{file}:{expression}" if expression else file
 
 
-def _changed(model: str, report: VersionReport) -> str:
-    return (
+def _changed(model: str, report: VersionReport) -> Finding:
+    loss = (
         f"version {report.version} has changed {listed(report.changed)}; that is discarded when its process ends, "
-        f"as at a deploy or restart: {how_to_keep(model, report.to_keep)}"
+        "as at a deploy or restart"
     )
+    return _lacking_volume(loss, model, report)
+
+
+def _lacking_volume(loss: str, model: str, report: VersionReport) -> Finding:
+    remedy = Remedy(volumes=volumes_for(report.to_keep))
+    return Finding(Kind.CHANGED_FILES, "", f"{loss}: {how_to_keep(model, report.to_keep)}", remedy)
 
 
 async def _report(client: Base, model: str) -> SandboxReport:

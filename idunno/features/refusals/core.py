@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
 from idunno.features.refusals.api import VersionReport
+from idunno.models.findings import Finding
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.link_advice import is_followed
 from idunno.models.hosted.links import links_in
 
 ENTRIES_MAX: Final = 16
 VERSIONS_MAX: Final = 256
 """Of all models on a node. The one that has been silent longest is forgotten."""
+
+T = TypeVar("T")
 
 
 def merged(reports: Iterable[VersionReport]) -> list[VersionReport]:
@@ -29,6 +31,8 @@ def merged(reports: Iterable[VersionReport]) -> list[VersionReport]:
             _distinct(before.changed + report.changed),
             _distinct(before.discarded + report.discarded),
             _distinct(before.to_keep + report.to_keep),
+            _distinct(before.findings + report.findings),
+            _distinct(before.causes + report.causes),
         )
     return [by_version[version] for version in sorted(by_version)]
 
@@ -42,11 +46,27 @@ def with_volume(report: VersionReport, volumes: Sequence[str]) -> VersionReport:
 
 def with_connections(report: VersionReport, config: ModelConfig) -> VersionReport:
     """Without the advice that these links and ports follow."""
-    links = links_in(config.links)
-    return replace(report, refusals=[text for text in report.refusals if not is_followed(text, links, config.network)])
+    followed = {one.text for one in report.findings if is_followed(one, config)}
+    return replace(
+        report,
+        refusals=[text for text in report.refusals if text not in followed],
+        findings=[one for one in report.findings if one.text not in followed],
+        causes=[one for one in report.causes if not is_followed(one, config)],
+    )
 
 
-def _distinct(entries: list[str]) -> list[str]:
+def is_followed(refusal: Finding, config: ModelConfig) -> bool:
+    """Whether it asks for one of these links or ports."""
+    remedy, links = refusal.remedy, links_in(config.links)
+    if remedy.ports and remedy.ports[-1] in config.network and not remedy.env:
+        return True
+    host, _, port = refusal.subject.rpartition(":")
+    if host:
+        return any(link.host == host for link in links)
+    return port in map(str, [*config.network, *(link.port for link in links)])
+
+
+def _distinct(entries: list[T]) -> list[T]:
     return list(dict.fromkeys(entries))[:ENTRIES_MAX]
 
 

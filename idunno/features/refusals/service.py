@@ -5,15 +5,20 @@ File names may be any caller's data. So reports stay in memory, and go only to o
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
+
+from msgspec.structs import replace
 
 from idunno.coordinator.links import why_closed
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
 from idunno.features.refusals.core import History, merged, with_connections, with_volume
+from idunno.models.findings import Finding
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Call, Method, Role, left_s
+from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.own_folder import Findings, OwnFolder
 
 OWN_REPORT: Final = Method("model.own-sandbox-report", ByModel, SandboxReport, Role.NODE)
@@ -21,21 +26,27 @@ ASK_S: Final = 2.0
 
 
 class RefusalService:
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, loader: ModelLoader) -> None:
         self._node, self._history = node, History()
         node.channels.folders.on_discard = self._on_discard
+        loader.on_causes = self._on_causes
         node.server.register(OWN_REPORT, self._own_report)
         node.server.register(SANDBOX_REPORT, self._gather)
 
     def _on_discard(self, folder: OwnFolder, found: Findings) -> None:
-        self._history.add(folder.model, VersionReport(folder.version, found.refusals, [], found.changed, found.to_keep))
+        self._history.add(folder.model, replace(_report_of(folder, found), changed=[], discarded=found.changed))
+
+    def _on_causes(self, key: tuple[str, int], causes: Sequence[Finding]) -> None:
+        model, version = key
+        if causes:
+            self._history.add(model, VersionReport(version, causes=list(causes)))
 
     async def _own_report(self, call: Call[ByModel]) -> SandboxReport:
         running = []
         for folder in self._node.channels.folders.of(call.request.model):
             found = await folder.inspect()
-            running.append(VersionReport(folder.version, found.refusals, found.changed, [], found.to_keep))
-        return SandboxReport(merged(running + self._history.of(call.request.model)))
+            running.append(_report_of(folder, found))
+        return SandboxReport(merged(running + self._history.of(call.request.model)), has_causes=True)
 
     async def _gather(self, call: Call[ByModel]) -> SandboxReport:
         model = call.request.model
@@ -53,4 +64,10 @@ class RefusalService:
         closed = [why_closed(machine, model, target) for target in config.targets]
         closed += [why_closed(machine, caller.model, model) for caller in machine.configs.calling(model)]
         is_unused = bool(config.links) and not serving.needs.container
-        return SandboxReport(reports, sorted(silent), list(filter(None, closed)), is_unused)
+        has_causes = not errors and all(one.has_causes for one in sent.values())
+        return SandboxReport(reports, sorted(silent), list(filter(None, closed)), is_unused, has_causes)
+
+
+def _report_of(folder: OwnFolder, found: Findings) -> VersionReport:
+    sentences = [one.text for one in found.refusals]
+    return VersionReport(folder.version, sentences, found.changed, [], found.to_keep, found.refusals, found.causes)

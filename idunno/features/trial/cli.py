@@ -19,9 +19,10 @@ from idunno.cli.common.table_options import param_option
 from idunno.cli.common.web_urls import web_urls
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Coroutine
 
     from idunno.client.api import Cluster
+    from idunno.models.findings import Finding
 
 NAME: Final = "trial"
 POLL_S: Final = 0.05
@@ -49,33 +50,21 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
     """
     import asyncio
 
-    from idunno.client.deploy.reporting import UNTRIED
     from idunno.client.temporary import trial_node
 
     began, given = time.monotonic(), given_input(data) if data else None
     if unset := [name for name in options["secrets"] if name not in os.environ]:
         raise usage(f"a temporary node has no secrets: set the environment variable {unset[0]}")
 
-    warnings: set[str] = set()
+    output = _Output()
     has_container = bool(options["container"]) or path.startswith("image:")
     may_serve, page = has_container and not data and can_ask(), ""
-
-    def show(text: str) -> None:
-        """A refusal comes both from the log and from the deploy."""
-        if text not in warnings:
-            note(_as_try(text))
-        if text.startswith("warning: the sandbox"):
-            warnings.add(text)
-
-    def tell(text: str) -> None:
-        if UNTRIED not in text:  # that is the next step
-            show(text)
 
     async def answer(cluster: Cluster) -> list[Any]:
         nonlocal page
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        info = await cluster.deploy(NAME, path, api=api, told=tell, **options)
+        info = await cluster.deploy(NAME, path, api=api, told=output.tell, **options)
         if not data:
             urls = await web_urls(cluster, info)
             page = urls.notes()[0] if urls.is_page else ""
@@ -90,16 +79,40 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
 
     with trial_node(serves_http=may_serve) as directory:
         try:
-            outputs = work(lambda cluster: _with_log(cluster, answer(cluster), show), str(directory))
+            outputs = work(lambda cluster: _with_log(cluster, answer(cluster), output), str(directory))
         except IdunnoError as error:
             error.args, error.__notes__ = (_as_try(str(error)),), []  # the log has shown the traceback
             raise
         finally:
-            if hint := late_hint(warnings):
+            if hint := late_hint(output.refusals.values()):
                 note(f"{_as_try(hint)}\n")
     next_step = "run this on a terminal to open its page" if page else "give an input to call it"
     text = output_lines(outputs) if data else f"it loads: {next_step}\n"
     result({"outputs": outputs, "seconds": seconds_since(began)}, lambda: click.echo(text, nl=False))
+
+
+class _Output:
+    """A trial's notices and log. A refusal comes in both, and is shown once."""
+
+    def __init__(self) -> None:
+        self.refusals: dict[str, Finding] = {}  # by their lines
+        self._told: set[str] = set()
+
+    async def read_refusals(self, cluster: Cluster, version: int) -> None:
+        from idunno.features.refusals.client import refusals_of
+
+        self.refusals |= {f"warning: {one}": one for one in await refusals_of(cluster, NAME, version)}
+
+    def tell(self, text: str) -> None:
+        if not (text in self.refusals and text in self._told):
+            note(_as_try(text))
+        self._told.add(text)
+
+    def log(self, line: str) -> None:
+        if line in self.refusals:
+            self.tell(line)
+        else:
+            note(_as_try(line))
 
 
 def _as_try(advice: str) -> str:
@@ -108,7 +121,7 @@ def _as_try(advice: str) -> str:
     return advice.replace(f"idunno deploy {NAME} ", "idunno try ")
 
 
-async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]], show: Callable[[str], None]) -> list[Any]:
+async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]], output: _Output) -> list[Any]:
     """Print the model's log while `work` runs, and once more for lines that were on their way."""
     import asyncio
 
@@ -120,10 +133,12 @@ async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]], sh
             log = await cluster.model_logs(NAME, after=cursor)
             cursor = log.cursor
             if log.truncated:
-                show("(some lines are left out)")
+                note("(some lines are left out)")
+            if log.lines:  # a process reports a refusal before it prints it
+                await output.read_refusals(cluster, log.lines[-1].version)
             for line in log.lines:
                 if line.process:  # the command reports a failed request itself
-                    show(line.text)
+                    output.log(line.text)
         if is_last:
             return task.result()
 

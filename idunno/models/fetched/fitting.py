@@ -8,6 +8,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.fetched.record import Index
+from idunno.models.findings import Refusal
 from idunno.models.hosted.downloads import CACHE_VARIABLES
 
 _NAMES_A_CACHE: Final = ("HOME", "NLTK_DATA", *CACHE_VARIABLES)
@@ -17,7 +18,7 @@ class Misfit(Exception):
     """The fetched files cannot serve a new version. Its text completes "because ..."."""
 
     def refusal(self) -> InvalidArgument:
-        return InvalidArgument(
+        return Refusal.without_fetch(
             f"the files that were fetched earlier cannot be kept, because {self}: add `--fetch` to download them "
             "again, or `--no-fetch` to do without them"
         )

@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Refusal
 from idunno.models.images.paths import layer_path
 
 FETCHED_SINCE: Final = 9
@@ -60,4 +60,6 @@ def index_in(content: bytes) -> Index:
     try:
         return msgspec.json.decode(content, type=Index)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidArgument(f"the index of the fetched files is damaged ({error}): deploy with `--fetch`") from None
+        raise Refusal.without_fetch(
+            f"the index of the fetched files is damaged ({error}): deploy with `--fetch`"
+        ) from None

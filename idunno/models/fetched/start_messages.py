@@ -10,6 +10,8 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from idunno.models.findings import Finding
+
 LINE_BYTES_MAX: Final = 1024 * 1024
 """Of a line to the client."""
 
@@ -30,6 +32,7 @@ class Event(msgspec.Struct, frozen=True):
 
     kind: Literal["step", "notice", "line", "started", "ended"]
     text: str
+    findings: tuple[Finding, ...] = ()  # the refusal in a notice; at the end, the causes of any failure
 
 
 class LoadProject(msgspec.Struct, frozen=True, tag=True):

@@ -16,6 +16,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.models.fetched.archives import PIECE_BYTES
 from idunno.models.fetched.record import FETCHED_FILES_MAX
+from idunno.models.findings import Refusal
 
 HEADER_BYTES_MAX: Final = 8 * 1024
 HEADERS_BYTES_MAX: Final = 2 * 1024 * FETCHED_FILES_MAX
@@ -85,7 +86,8 @@ def prepare_path(path: Path) -> bool:
 
 
 def unusable(why: str) -> InvalidArgument:
-    return InvalidArgument(f"the version's fetched files cannot be used, because {why}: deploy it with `--fetch`")
+    text = f"the version's fetched files cannot be used, because {why}: deploy it with `--fetch`"
+    return Refusal.without_fetch(text)
 
 
 def _checked(name: str) -> str:

@@ -92,16 +92,17 @@ def _belongs_to(path: str, database: str) -> bool:
     return database_of(path) == database or bool(is_collection)
 
 
-def volumes_for(paths: Iterable[str]) -> tuple[str, ...]:
+def volumes_for(paths: Sequence[str]) -> tuple[str, ...]:
     """The values of `--volume` that keep these paths, as far as that is safe."""
+    databases = [database_of(path) for path in paths if has_companions(path)]
     chosen: list[str] = []
     for path in sorted(filter(_is_valid, paths)):  # a folder comes before its files
-        if not (is_within(path, chosen) or has_companions(path)):
+        if not (is_within(path, chosen) or any(_belongs_to(path, one) for one in databases)):
             chosen.append(path)
     return tuple(chosen)
 
 
-def _command_to_keep(model: str, paths: Iterable[str]) -> str:
+def _command_to_keep(model: str, paths: Sequence[str]) -> str:
     flags = " ".join(f"--volume {shlex.quote(path)}" for path in volumes_for(paths) or ["PATH"])
     return f"`idunno config {model} {flags}` keeps what it writes from then on"
 

@@ -64,7 +64,3 @@ def is_download_host(host: str) -> bool:
 def is_telemetry_host(host: str) -> bool:
     """Whether libraries ask it only to report their use, or to look for updates or the internet."""
     return _OF_TELEMETRY.fullmatch(host.lower()) is not None
-
-
-def download_remedy(*, has_fetched: bool) -> str:
-    return FETCH_AGAIN if has_fetched else FETCH

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Finding
 from idunno.models.hosted.containers import Container
 from idunno.models.kinds.folders import ENTRY
 
@@ -28,6 +29,7 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
     server: str = ""  # GUNICORN or RUNSERVER, which an app can notice; "": another
     pythons: dict[str, str] = {}  # the version or range that each file declares
     differences: tuple[str, ...] = ()
+    findings: tuple[Finding, ...] = ()  # the same as data; release 0.6.0 stored none
 
 
 class Launch(msgspec.Struct, frozen=True, omit_defaults=True):

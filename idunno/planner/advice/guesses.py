@@ -11,7 +11,7 @@ from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.companions import folder_advice, marked
 from idunno.models.hosted.downloads import OFFLINE_VARIABLE, ONLINE
-from idunno.models.hosted.link_advice import TARGET, Caller, is_service_name
+from idunno.models.hosted.link_advice import TARGET, Advice, Caller, is_service_name
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
@@ -151,7 +151,7 @@ def _of_services(options: ProjectOptions, found: FoundModel, code: Code) -> Iter
     for name, port, file in services:
         if (port in ports or (name.lower(), port) in linked) if port else (ports or linked):
             continue
-        if link := Caller(options.model).remedy(name, port, ""):
+        if link := Caller(options.model).advice(name, port, Advice()).text:
             links = (f"{name}:{port}",) if port and is_service_name(name) else ()
             remedy = Remedy(container=Gain.LINKS, links=links)
             yield Finding(Kind.GUESS, file, f"it may call {name}:{port}: {link}", remedy)

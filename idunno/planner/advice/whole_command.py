@@ -59,8 +59,6 @@ def _lacks(attempt: Attempt) -> list[Finding]:
         return []
     findings = [*attempt.findings, *attempt.guesses]
     lacks = [one for gain in Gain for one in findings if one.remedy.container == gain]
-    if any(one.kind == Kind.REFUSED_CALL and one.remedy.container == Gain.OWN_IMAGE for one in lacks):
-        lacks = [one for one in lacks if one.remedy.container != Gain.OWN_IMAGE]  # the network explains that error
     if attempt.options.ports_need_container and _needs_ports(attempt):
         lacks.append(Finding.outside_container(Gain.PORTS, ""))
     if attempt.found is None or attempt.found.runtime == WEB:

@@ -61,7 +61,8 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         container = replace(container, port=container.port or old.container.port)
         if not options.command:
             container = replace(container, command=old.container.command, framework=old.container.framework)
-            workers, differences = old.workers, stored_findings((old.start or Start()).differences)
+            stored = old.start or Start()
+            workers, differences = old.workers, stored_findings(stored.differences, stored.findings)
     if image is not None and not (start.command or container.command):
         raise InvalidArgument(
             "the image has no CMD or ENTRYPOINT: add `--command`, with the line that starts its server"

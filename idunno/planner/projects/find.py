@@ -256,7 +256,9 @@ def _exported(path: Path) -> FoundModel | None:
     ]
     start = RunFiles.in_folder(path).launch.start or Start()
     files = [*files_in(path, generated=2), *hidden]
-    return FoundModel(export.runtime, files, machine_version=8, findings=stored_findings(start.differences))
+    return FoundModel(
+        export.runtime, files, machine_version=8, findings=stored_findings(start.differences, start.findings)
+    )
 
 
 def _entry(found: FoundModel) -> dict[str, Any]:

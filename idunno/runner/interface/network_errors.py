@@ -12,7 +12,8 @@ from typing import Final
 
 from idunno.models.hosted import link_advice
 from idunno.models.hosted.access import PORTS_VARIABLE
-from idunno.models.hosted.downloads import FETCHED_VARIABLE, ONLINE, download_remedy
+from idunno.models.hosted.downloads import FETCHED_VARIABLE
+from idunno.models.hosted.link_advice import ONLINE, Advice, for_download
 from idunno.runner.interface.download_calls import is_download
 from idunno.sandbox.child import restrictions
 
@@ -25,37 +26,47 @@ _PORT: Final = re.compile(r"\bport[ =](\d{1,5})\b")
 
 def network_hint(error: BaseException) -> str:
     """The option that would allow the connection; "" for any other error."""
+    return network_advice(chain_of(error)).text
+
+
+def granted_ports() -> list[int]:
+    return [int(port) for port in os.environ.get(PORTS_VARIABLE, "").split(",") if port.isdecimal()]
+
+
+def network_advice(errors: list[BaseException]) -> Advice:
+    """For a chain of exceptions. It is empty unless a connection was refused."""
     if restrictions.applied is not None and restrictions.applied.has_whole_network:
-        return ""
-    granted = [port for port in os.environ.get(PORTS_VARIABLE, "").split(",") if port]
-    errors = _chain(error)
+        return Advice()
+    granted = granted_ports()
     has_fetched = FETCHED_VARIABLE in os.environ
-    if has_fetched and (hint := _offline_hint(errors)):
-        return hint
+    if has_fetched and (advice := _offline_advice(errors)).text:
+        return advice
     if not any(_is_denied(one) or (not granted and _is_unreachable(one)) for one in errors):
-        return ""
-    port = next((port for one in reversed(errors) for port in _ports(one)), "PORT")
+        return Advice()
+    port = next((int(port) for one in reversed(errors) for port in _ports(one)), 0)
     if port in granted:
-        return ""
+        return Advice()
     if is_download(frame for one in errors for frame, _ in traceback.walk_tb(one.__traceback__)):
-        return download_remedy(has_fetched=has_fetched)
-    grant = f"to let it connect over TCP, deploy it with `--network {','.join([*granted, port])}`"
+        return for_download(has_fetched=has_fetched)
+    ports = ",".join(map(str, [*granted, port or "PORT"]))
+    grant = Advice(f"to let it connect over TCP, deploy it with `--network {ports}`", (*granted, port) if port else ())
     hosts = [frame.f_locals.get("host") for one in errors for frame, _ in traceback.walk_tb(one.__traceback__)]
     host = next((one for one in reversed(hosts) if isinstance(one, str)), "")
-    if link_advice.is_service_name(host) or port in map(str, link_advice.current.keyless_ports):
-        return link_advice.current.remedy(host, int(port) if port.isdigit() else 0, grant)
+    if link_advice.is_service_name(host) or port in link_advice.current.keyless_ports:
+        return link_advice.current.advice(host, port, grant)
     return grant
 
 
-def _offline_hint(errors: list[BaseException]) -> str:
+def _offline_advice(errors: list[BaseException]) -> Advice:
     """Hugging Face's client then fails without a connection."""
     names = {base.__name__ for one in errors for base in type(one).__mro__}
     if "LocalEntryNotFoundError" in names:
-        return download_remedy(has_fetched=True)
-    return ONLINE if "OfflineModeIsEnabled" in names else ""
+        return for_download(has_fetched=True)
+    return ONLINE if "OfflineModeIsEnabled" in names else Advice()
 
 
-def _chain(error: BaseException) -> list[BaseException]:
+def chain_of(error: BaseException) -> list[BaseException]:
+    """The exception, and those that have led to it."""
     errors = [error]
     for one in errors:
         members = one.exceptions if isinstance(one, BaseExceptionGroup) else ()

@@ -10,6 +10,7 @@ import traceback
 from typing import Final
 
 import idunno
+from idunno.runner.interface.causes import report_exception
 from idunno.runner.interface.network_errors import network_hint
 
 BURST: Final = 10
@@ -28,6 +29,7 @@ def print_traceback(error: BaseException) -> None:
     sys.stderr.write("".join(shown.format()))
     if hint := network_hint(error):
         sys.stderr.write(f"idunno: {hint}\n")
+    report_exception(error)
 
 
 def _frames_of_model(stack: traceback.StackSummary) -> list[traceback.FrameSummary]:

@@ -38,6 +38,8 @@ def with_example(model: BatchedModel, example: Path) -> Signature:
     """The signature with the example's start. What its rows show about batching is left to jobs.
     Raises ModelFailed unless the model succeeds on the first rows."""
     signature, policy, rules = model.signature, model.policy, rules_of(model.signature)
+    raised: list[BaseException] = []  # a row's error has only the text
+    on_error, model.inner.on_error = model.inner.on_error, raised.append
     try:
         with closing(
             open_source(str(example), kind_of_name(example.name) or "", rules=rules, signature=signature)
@@ -46,9 +48,11 @@ def with_example(model: BatchedModel, example: Path) -> Signature:
                 raise InvalidArgument("it has no rows")
             errors = run_chunk(model, source.read(0, count, Budget()), rules, model.context(unit=Unit.CHUNK)).errors
         if errors:
-            raise ModelFailed(errors[min(errors)].error)
+            raise ModelFailed(errors[min(errors)].error) from (raised[0] if raised else None)
     except (InvalidArgument, ModelFailed) as error:
         raise ModelFailed(f"it fails its example {example.name}: {error}") from error
+    finally:
+        model.inner.on_error = on_error
     if policy.is_untried:  # the deployer needs no warning
         policy = replace(policy, reason=Reason.OTHER, detail="it rejects synthetic rows, but succeeded on its example")
     return replace(signature.with_batching(policy), example=_start_of(example))

@@ -20,12 +20,13 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.base.text import some_of
+from idunno.base.text import masked, some_of
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.batching import Mode, Reason
-from idunno.models.hosted.changed_files import has_sources, how_to_keep, path_to_keep
+from idunno.models.findings import Finding, Kind, Remedy
+from idunno.models.hosted.changed_files import has_sources, how_to_keep, path_to_keep, volumes_for
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, TensorSpec, takes_frame, takes_raw
@@ -90,7 +91,9 @@ def _with_databases(signature: Signature, folder: Path) -> Signature:
         path_to_keep(str(path), working, home, has_sources, is_duckdb=has_duckdb and path.suffix == ".db")
         for path in databases
     ]
-    return replace(signature, warnings=(*signature.warnings, f"{warning}: {how_to_keep('NAME', paths)}"))
+    remedy = Remedy(volumes=tuple(map(masked, volumes_for(paths))))
+    finding = Finding(Kind.DATABASE, "", masked(f"{warning}: {how_to_keep('NAME', paths)}"), remedy)
+    return replace(signature, warnings=(*signature.warnings, str(finding)), findings=(finding,))
 
 
 def _is_kept(path: Path) -> bool:

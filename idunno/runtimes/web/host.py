@@ -18,6 +18,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models.hosted.web import WSGI_THREADS, WebRequest
 from idunno.runner.hints.board import TRAFFIC
 from idunno.runner.hints.loop import LoopWatch
+from idunno.runner.interface.causes import report_exception
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 from idunno.runner.stop.ending import ENDING
@@ -117,7 +118,9 @@ class Host(RunningApp):
     def _on_caught_error(self, sender: object, **details: object) -> None:
         if (error := sys.exception()) is not None:
             self._note_error(error)
-            if not prints_errors(sender):
+            if prints_errors(sender):
+                report_exception(error)
+            else:
                 self._tracebacks.show(error)
 
     def _note_error(self, error: BaseException) -> None:

@@ -85,6 +85,7 @@ def launch() -> None:
     from idunno.sandbox.child.confine import confine, hand_over_connects
 
     die_with(plan.parent)
+    restrictions.own_folder = plan.write
     if plan.container:
         from idunno.sandbox.child import container
 

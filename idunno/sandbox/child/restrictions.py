@@ -19,3 +19,5 @@ class Restrictions(NamedTuple):
 
 applied: Restrictions | None = None
 """Set by the launcher. None: the process has no sandbox."""
+own_folder = ""
+"""Where it reports to its node, also on a machine without a sandbox; "": it has no node."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from idunno.ipc import refusals
 from idunno.models.hosted import downloads
-from idunno.models.hosted.link_advice import Caller, is_service_name
+from idunno.models.hosted.link_advice import ANY_PORT, ONLINE, Advice, Caller, for_download, for_ports, is_service_name
 from idunno.sandbox.child.name_relay import name_in
 from idunno.sandbox.containers.network import DNS_PORT, filter_packets
 
@@ -45,7 +45,7 @@ class Refusals:
     def __init__(self, folder: str, ports: Sequence[int], variables: Mapping[str, str], caller: Caller) -> None:
         self._folder, self._ports, self._caller = folder, ports, caller
         self._values = "\n".join(variables.values())
-        self._reported: set[str] = set()
+        self._reported: set[Advice] = set()
         self._fetched = variables.get(downloads.FETCHED_VARIABLE, "")
         self._is_offline = downloads.OFFLINE_VARIABLE in variables  # also if its build has downloaded them
         self._hub = re.split("[:/]+", variables.get("HF_ENDPOINT", "").lower())[1:2]  # a mirror's host, if any
@@ -62,20 +62,21 @@ class Refusals:
 
     def on_unknown_host(self, host: str) -> None:
         """No name server of the machine knows it."""
-        if is_service_name(host) and (remedy := self._remedy_for_name(host, "")):
-            self._warn(f"the container found no address for a host name: {remedy}")
+        if is_service_name(host) and (advice := self._advice_for_name(host, Advice())).text:
+            self._warn(advice.after("the container found no address for a host name"))
 
     def on_output(self, output: bytes) -> None:
         """In offline mode, only this shows a missing file."""
         if (port := self._taken_port) and _PORT_IN_USE.search(output):
-            self._warn(
+            text = (
                 f"a link has localhost:{port}, because the container called it before it listened there: "
                 f"if the app serves at that port, deploy with `--port {port}`, and call the link by its host name"
             )
+            self._warn(Advice(text))
         if self._is_offline and _MISS.search(output):
-            self._warn(f"{downloads.MISSED}: {downloads.download_remedy(has_fetched=bool(self._fetched))}")
+            self._warn(for_download(has_fetched=bool(self._fetched)).after(downloads.MISSED))
         if self._is_offline and _OFFLINE_CALL.search(output):
-            self._warn(f"{downloads.OFFLINE_CALL}: {downloads.ONLINE}")
+            self._warn(ONLINE.after(downloads.OFFLINE_CALL))
 
     def watch_connections(self, packets: socket.socket, links: Sequence[tuple[str, int]]) -> None:
         """Never returns. The kernel refuses the connections, since nothing listens."""
@@ -87,14 +88,12 @@ class Refusals:
             port = int.from_bytes(segment[2:4])
             if linked := dict(links).get(socket.inet_ntoa(packet[16:20])):
                 if port != linked:
-                    self._report("", f"a connection to port {port} of a link with port {linked}: change `--link`")
+                    what = f"a connection to port {port} of a link with port {linked}"
+                    self._report("", what, Advice("change `--link`"))
             elif port not in self._ports:
-                ports = ",".join(map(str, [*granted, port]))
                 host = self._host if port in _WEB_PORTS and time.monotonic() < self._host_s + LOOK_UP_S else ""
-                remedy = self._caller.remedy(
-                    "", port, f"to allow it, deploy with `--network {ports}`", in_container=True
-                )
-                self._report(host, f"a connection to port {port}: {remedy}")
+                advice = self._caller.advice("", port, for_ports(*granted, port), in_container=True)
+                self._report(host, f"a connection to port {port}", advice)
 
     def watch_localhost(self, packets: socket.socket, linked: Mapping[int, str]) -> None:
         """An app may be waiting for a server of its own, whose first answer ends the warning.
@@ -106,16 +105,17 @@ class Refusals:
             segment = packet[(packet[0] & 0xF) * 4 :]
             if (port := int.from_bytes(segment[:2])) in served:
                 continue
-            grant = f"a server on the machine needs `--network {port}`"
-            remedy = self._caller.remedy("localhost", port, grant, in_container=True)
+            grant = Advice(f"a server on the machine needs `--network {port}`", subject=f":{port}")
+            advice = self._caller.advice("localhost", port, grant, in_container=True)
             if port in linked:
-                remedy = f"the app or another link has that port too, so its link is at http://{linked[port]}:{port}"
-            warning = f"the container called localhost:{port}, where nothing listened: {remedy}"
+                url = f"http://{linked[port]}:{port}"
+                advice = Advice(f"the app or another link has that port too, so its link is at {url}")
+            warning = advice.after(f"the container called localhost:{port}, where nothing listened")
             if segment[13] & _ACCEPTED == _ACCEPTED:
                 served.add(port)
                 filter_packets(packets, _only_answers(served))
                 if warning in self._reported:
-                    self._store(refusals.WITHDRAWN + warning)
+                    self._store(warning, is_withdrawn=True)
             elif segment[13] == _REFUSED and not any(segment[4:8]):  # else it resets an open connection
                 self._warn(warning)
         packets.close()
@@ -126,36 +126,35 @@ class Refusals:
             query, client = names.recvfrom(512)
             if _REVERSE_ZONE not in query:  # servers ask for the name of their own address
                 host = name_in(query)
-                remedy = self._remedy_for_name(host, "deploy it with `--network` and the port that it needs")
-                self._report(host, f"the look-up of a host name: {remedy}")
+                self._report(host, "the look-up of a host name", self._advice_for_name(host, ANY_PORT))
             names.sendto(query[:2] + _SERVER_FAILURE + query[4:], client)
 
-    def _remedy_for_name(self, host: str, otherwise: str) -> str:
+    def _advice_for_name(self, host: str, otherwise: Advice) -> Advice:
         """A look-up has no port, but a variable may."""
         url = re.search(rf"[/@]{re.escape(host)}:([0-9]{{1,5}})", self._values)
-        return self._caller.remedy(host, int(url[1]) if url else 0, otherwise, in_container=True)
+        return self._caller.advice(host, int(url[1]) if url else 0, otherwise, in_container=True)
 
-    def _report(self, host: str, what: str) -> None:
+    def _report(self, host: str, what: str, advice: Advice) -> None:
         if host == "checkip.amazonaws.com":  # Streamlit asks it at each start, only to print a link
             return
         if self._fetched and (host in self._fetched.split(",") or downloads.is_telemetry_host(host)):
             return
         if downloads.is_download_host(host) or host in self._hub:
-            what = f"a download: {downloads.download_remedy(has_fetched=bool(self._fetched))}"
-        self._warn(f"the container was refused {what}")
+            what, advice = "a download", for_download(has_fetched=bool(self._fetched))
+        self._warn(advice.after(f"the container was refused {what}"))
 
-    def _warn(self, warning: str) -> None:
+    def _warn(self, warning: Advice) -> None:
         if warning in self._reported or len(self._reported) >= refusals.REFUSALS_MAX:
             return
         self._reported.add(warning)
-        sys.stderr.write(f"warning: {warning}\n")
         self._store(warning)
+        sys.stderr.write(f"warning: {warning.text}\n")
 
-    def _store(self, line: str) -> None:
+    def _store(self, warning: Advice, *, is_withdrawn: bool = False) -> None:
         try:
-            refusals.append(self._folder, line)
+            refusals.append(self._folder, warning, is_withdrawn=is_withdrawn)
         except OSError as error:
-            sys.stderr.write(f"idunno: that warning is only in this log: {os.strerror(error.errno or 0)}\n")
+            sys.stderr.write(f"idunno: the next warning is only in this log: {os.strerror(error.errno or 0)}\n")
 
 
 def _only_answers(served: set[int]) -> list[tuple[int, int, int, int]]:

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from idunno.ipc import refusals
+from idunno.models.findings import Gain
+from idunno.models.hosted.link_advice import Advice
 from idunno.sandbox.volumes import replaced_links, trees
 from idunno.sandbox.volumes.places import Places, code_refusal, remove
 
@@ -49,6 +51,7 @@ def _locate(path: str, places: Places, working: Path, home: Path) -> Path:
             return home / spelling[2:]
         if not spelling.startswith("/"):
             return working / spelling
+    refusals.append(str(home), Advice(gain=Gain.VOLUME_PATH))
     raise OSError(
         f"only a container can have the absolute volume path {path}: deploy with `--container`, "
         "or name a path from the app's working directory"

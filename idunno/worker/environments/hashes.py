@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from idunno.models.hosted.link_advice import Advice
 from idunno.models.requirements import CONSTRAINT, NAME, applying, split_hashes
 from idunno.models.requirements.lines import name_of
 from idunno.worker.environments.preferences import Wanted
@@ -40,8 +41,8 @@ def hashed_pins(wanted: Wanted) -> dict[str, HashedPin]:
     return found
 
 
-def wrong_hash(wanted: Wanted, wheels: Mapping[str, Path]) -> str:
-    """The error for the first wheel whose hash is not listed, or "". `wheels`: by file name."""
+def wrong_hash(wanted: Wanted, wheels: Mapping[str, Path]) -> Advice | None:
+    """The error for the first wheel whose hash is not listed. `wheels`: by file name."""
     pins, lock = hashed_pins(wanted), wanted.options.lock
     for file, path in wheels.items():
         package, version = file.split("-")[:2]
@@ -50,17 +51,16 @@ def wrong_hash(wanted: Wanted, wheels: Mapping[str, Path]) -> str:
             continue
         error = f"{file} has the hash {_digest(path, 'sha256')}, which {lock.name if lock else NAME} does not list"
         if lock is None or name_of(package) in wanted.options.private:
-            return error
+            return Advice(error)
         if not pin.covers(version):  # --relax has moved it
             continue
         if file.endswith("-any.whl"):
-            return f"{error}: if you trust the workers' index, lock the project again"
+            return Advice(f"{error}: if you trust the workers' index, lock the project again")
         # A lock has no compiled wheels for other Pythons, nor those that were published after it.
         if wanted.is_exact:
-            return (
-                f"{error}: if the lock predates this wheel or is for another system, renew it, or deploy with --relax"
-            )
-    return ""
+            how = "if the lock predates this wheel or is for another system, renew it, or deploy with --relax"
+            return Advice(f"{error}: {how}", relax=True)
+    return None
 
 
 def _digest(path: Path, algorithm: str) -> str:

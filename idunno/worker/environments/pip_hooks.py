@@ -4,6 +4,7 @@
 #      The names that are used here are the same in all releases that pyproject.toml admits.
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
@@ -19,6 +20,8 @@ from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.version import InvalidVersion, Version
 
 from idunno.base.text import some_of
+from idunno.models.findings import Gain
+from idunno.models.hosted.link_advice import Advice
 from idunno.models.requirements import BUILD, CONSTRAINT, RELAX
 from idunno.models.requirements.indexes import is_cuda
 from idunno.models.requirements.lines import name_of
@@ -46,9 +49,8 @@ def install(wanted: Wanted) -> None:
         fixed = [one for one in roots if one.constraint or one.link] if wanted.mode else []
         fitting = Fitting(wanted, lambda name: _releases(name, candidates(name), fixed))
         if lacking := fitting.lacking():
-            _refuse(
-                _no_wheel(lacking, fitting), wanted, is_private=not lacking.keys().isdisjoint(wanted.options.private)
-            )
+            is_private = not lacking.keys().isdisjoint(wanted.options.private)
+            _refuse(_no_wheel(lacking, fitting), wanted, Gain.ANY_PACKAGES, is_private=is_private)
         if not wanted.mode:
             return original(self, roots, check_supported_wheels)
         finder.find_all_candidates = lambda name: _among(candidates(name), set(fitting.releases(name_of(name))))
@@ -145,7 +147,7 @@ def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
     return f"the workers' index has no wheel that works on {PYTHON} for {listed}"
 
 
-def _refuse(why: str, wanted: Wanted, *, is_private: bool = False) -> NoReturn:
+def _refuse(why: str, wanted: Wanted, gain: str = "", *, is_private: bool = False) -> NoReturn:
     """`is_private`: a package of a private index is lacking, which --relax never moves."""
     first = "change the list" if wanted.mode == RELAX else "deploy with --relax for the nearest releases that work"
     if is_private:
@@ -157,7 +159,8 @@ def _refuse(why: str, wanted: Wanted, *, is_private: bool = False) -> NoReturn:
         )
     if wanted.mismatch:
         why, advice = f"{wanted.mismatch}, and {why}", f"lock it for {PYTHON}, run nodes on its Python, {advice}"
-    Path(REFUSAL).write_text(f"{why}: {advice}", encoding="utf-8")
+    refusal = Advice(f"{why}: {advice}", relax=wanted.mode != RELAX and not is_private, gain=gain)
+    Path(REFUSAL).write_text(json.dumps(refusal), encoding="utf-8")
     os._exit(0)  # pip would catch an exception, and print its traceback
 
 

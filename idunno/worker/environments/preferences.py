@@ -14,8 +14,8 @@ from idunno.models.requirements.stored import StoredRequirements
 
 PREFERENCES_MAX: Final = 4
 """scikit-learn and three boosters. Each doubles the number of attempts in the worst case."""
-REFUSAL: Final = "refusal.txt"
-"""In this file, pip's process says why what is wanted cannot be had."""
+REFUSAL: Final = "refusal.json"
+"""In this file, pip's process says why what is wanted cannot be had, as an Advice."""
 CUDA_FOUND: Final = "Found a build for CUDA"
 """pip's process prints this line before it downloads such a wheel."""
 

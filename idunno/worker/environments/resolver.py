@@ -25,6 +25,9 @@ import msgspec
 from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.text import some_of
 from idunno.ipc.last_lines import LastLines
+from idunno.ipc.masking import Mask
+from idunno.models.findings import Finding, Gain, findings_of, with_findings
+from idunno.models.hosted.link_advice import Advice
 from idunno.models.requirements import (
     CONSTRAINT,
     FIT,
@@ -43,6 +46,7 @@ from idunno.models.requirements.pip_settings import PipSettings, pip_settings
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.core.reports import finding_of
 from idunno.worker.environments.hashes import wrong_hash
 from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.preferences import REFUSAL, Wanted
@@ -53,7 +57,8 @@ from idunno.worker.storage.stored_files import on_disk
 BROUGHT: Final = "brought"
 """The folder with the model's own wheels, below the one in which the resolver works."""
 OPTIONS: Final = ("--only-binary=:all:", "--no-cache-dir", "--disable-pip-version-check", "--progress-bar=off")
-NOTHING_FITS: Final = ("ERROR: only wheels for Python ", "ERROR: ResolutionImpossible")
+NO_WHEEL: Final = "ERROR: only wheels for Python "
+NOTHING_FITS: Final = (NO_WHEEL, "ERROR: ResolutionImpossible")
 """How the last line of pip_process.py begins then."""
 _NO_SOLUTION: Final = re.compile(r"ResolutionTooDeep|resolution-too-deep|requires a different Python")
 """The other ways in which pip gives up, although the index has responded."""
@@ -70,12 +75,18 @@ class Resolver:
         for another platform. Raises ModelFailed with pip's last lines."""
         lock = wanted.options.lock
         if lock and lock.is_strict and wanted.mismatch and wanted.mode != RELAX:
-            raise _failure(f"{wanted.mismatch}: lock it for the workers, or deploy with --relax", pins)
+            text = f"{wanted.mismatch}: lock it for the workers, or deploy with --relax"
+            raise _failure(Advice(text, relax=True, gain=Gain.PYTHON), pins)
         unchecked = await on_disk(lambda: _write_lists(wanted.lines, pins, folder))
         if wanted.mode == FIT and not unchecked and not _needs_hooks(wanted):
             # pip checks the hashes, so nothing is left to choose, and any index will do.
             wanted = Wanted(wanted.lines, options=InstallOptions(public_indexes=wanted.options.public_indexes))
-        wheels = await self._find(wanted, pins, folder, lines)
+        try:
+            wheels = await self._find(wanted, pins, folder, lines)
+        except ModelFailed as failure:
+            if lines.newest().startswith(NO_WHEEL):
+                with_findings(failure, _cause(Advice(gain=Gain.ANY_PACKAGES)))
+            raise
         if error := await on_disk(lambda: wrong_hash(wanted, {one.file: folder / one.sha256 for one in wheels})):
             raise _failure(error, pins)
         if wanted.mode == RELAX and (lost := _unsupplied(wanted, pins, wheels)):
@@ -108,7 +119,9 @@ class Resolver:
             is_final = not pins and (isinstance(error, Unresolvable) or _nothing_fits(lines))
             if is_final and not isinstance(error, Unresolvable):
                 more += "; --relax may find releases that fit"
-            raise (Unresolvable if is_final else ModelFailed)(f"{error}{more}") from error
+                with_findings(error, _cause(Advice(relax=True)))
+            failure = (Unresolvable if is_final else ModelFailed)(f"{error}{more}")
+            raise with_findings(failure, *findings_of(error)) from error
 
     async def _download(
         self,
@@ -140,7 +153,7 @@ class Resolver:
             lines=lines,
         ) as own:
             if await on_disk(Path(own, REFUSAL).exists):
-                raise Unresolvable(await on_disk(lambda: Path(own, REFUSAL).read_text(encoding="utf-8")))
+                raise _refusal(await on_disk(Path(own, REFUSAL).read_bytes), hooked)
             return await on_disk(lambda: [_moved(path, folder) for path in sorted(Path(own, "wheels").glob("*.whl"))])
 
 
@@ -150,20 +163,35 @@ def _needs_hooks(wanted: Wanted) -> bool:
     return bool(options.lock or options.private or options.pre or options.no_index)
 
 
-def _failure(why: str, pins: Sequence[str]) -> ModelFailed:
+def _failure(advice: Advice, pins: Sequence[str]) -> ModelFailed:
     """It is final unless another platform has the packages."""
-    return ModelFailed(why) if pins else Unresolvable(why)
+    return with_findings(ModelFailed(advice.text) if pins else Unresolvable(advice.text), _cause(advice))
+
+
+def _refusal(content: bytes, wanted: Wanted) -> ModelFailed:
+    """The error for the file REFUSAL."""
+    try:
+        error = _failure(msgspec.json.decode(content, type=Advice), pins=())
+    except msgspec.DecodeError as damage:
+        return ModelFailed(f"pip's reason for its failure cannot be read ({damage}): deploy again")
+    return with_findings(error, _cause(Advice(gain=Gain.PYTHON))) if wanted.mismatch else error
+
+
+def _cause(advice: Advice) -> Finding:
+    """Without the text, which the error has."""
+    return finding_of(advice._replace(text=""), Mask())
 
 
 def _check_indexes(wanted: Wanted, settings: PipSettings) -> None:
     """Raises ModelFailed, so that a worker with other settings may try."""
     known = set(map(fingerprint, settings.places()))
     if lacking := [host for key, host in wanted.options.private_indexes.items() if key not in known]:
-        raise ModelFailed(
+        error = ModelFailed(
             f"the worker's pip lacks the project's index at {some_of(lacking)}, and elsewhere a name may be another "
             "package: run `pip config set global.extra-index-url URL` on each worker, deploy a lock file, or bring "
             "the packages with `pip wheel -w wheels -r requirements.txt`. If it only mirrors PyPI, remove it from the list"
         )
+        raise with_findings(error, _cause(Advice(gain=Gain.ANY_PACKAGES)))
 
 
 async def _preferring(

@@ -12,6 +12,7 @@ import shutil
 import ssl
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import end, in_thread
+from idunno.ipc import refusals
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.masking import Mask
@@ -26,9 +28,11 @@ from idunno.ipc.spawn import ending
 from idunno.models.fetched.record import FETCHED_BYTES_MAX
 from idunno.models.fetched.start_messages import Event, HelperPlan, line_of
 from idunno.models.fetched.unpacking import make_links, unpack
+from idunno.models.findings import Finding, findings_of
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
+from idunno.worker.core.reports import reported_in
 from idunno.worker.environments.environments import Progress
 from idunno.worker.environments.granted_network import READ
 from idunno.worker.fetching.packages import Packages
@@ -47,10 +51,12 @@ class Helper:
     def __init__(self, plan: HelperPlan) -> None:
         self._plan, self._sandboxes = plan, Sandboxes(plan.cache, LIMITS)
         self.sandbox: Sandbox | None = None
+        self._mask = Mask(plan.secrets)
 
     async def run(self) -> None:
         """Returns when the project has ended. Its files stay until the sandbox is closed."""
         how = "idunno's helper has failed"
+        causes: list[Finding] = []
         try:
             await self._sandboxes.remove_leftovers()
             if why := self._sandboxes.unconfined:
@@ -59,10 +65,11 @@ class Helper:
             await in_thread(self._copy_project, sandbox)
             _tell(Event("started", sandbox.own))
             how = await self._follow(sandbox)
+            _, causes = self._reported(sandbox)
         except (IdunnoError, OSError) as error:
-            how = str(error)
+            how, causes = str(error), list(findings_of(error))
         finally:
-            _tell(Event("ended", how))
+            _tell(Event("ended", how, tuple(causes)))
 
     async def _install(self) -> str:
         progress = Progress()
@@ -104,10 +111,23 @@ class Helper:
         """Pass on what the project prints. Returns how it has ended."""
         assert sandbox.pipes.stderr is not None
         lines, output = LastLines(), MaskedOutput(sandbox.pipes.stderr.read)
-        lines.on_lines, output.mask = _tell_lines, Mask(self._plan.secrets)
+        lines.on_lines, output.mask = partial(self._tell_lines, sandbox), self._mask
         await lines.read(output)
         await sandbox.exited()
         return f"its process has ended: {sandbox.kill_reason or ending(sandbox.transport.get_returncode())}"
+
+    def _reported(self, sandbox: Sandbox) -> tuple[list[Finding], list[Finding]]:
+        return reported_in(refusals.read(sandbox.own), self._mask)
+
+    def _tell_lines(self, sandbox: Sandbox, lines: list[str]) -> None:
+        """The process reports a refusal, and then prints it."""
+        refused, _ = self._reported(sandbox)
+        by_line = {f"warning: {one}": one for one in refused}
+        for line in lines:
+            if line in by_line:
+                _tell(Event("notice", line, (by_line[line],)))
+            else:
+                _tell(Event("line", line[:LINE_CHARACTERS_MAX]))
 
 
 async def _report(progress: Progress) -> None:
@@ -119,11 +139,6 @@ async def _report(progress: Progress) -> None:
         for notice in progress.notices[notices:]:
             _tell(Event("notice", notice))
         notices = len(progress.notices)
-
-
-def _tell_lines(lines: list[str]) -> None:
-    for line in lines:
-        _tell(Event("line", line[:LINE_CHARACTERS_MAX]))
 
 
 def _tell(event: Event) -> None:

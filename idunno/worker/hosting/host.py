@@ -26,6 +26,7 @@ from typing import Final
 from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.base.tasks import for_each
 from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models.findings import findings_of
 from idunno.models.hosted.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature
@@ -359,6 +360,7 @@ class ModelHost:
             )
             if isinstance(error, CodeFailed) and is_closed:
                 self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"
+            self._loader.on_causes(self.key, findings_of(error))
             log.warning("model not set up", extra={"model": model, "error": self.error})
             self._step("failed")
             await self._release_all()

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from idunno.base.errors import NotReady
 from idunno.base.tasks import begin, end, is_set_within
+from idunno.models.findings import Finding
 from idunno.models.hosted.devices import Gpu
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
@@ -67,6 +68,8 @@ class ModelLoader:
         self._contents: dict[Key, Content] = {}
         self.restarts = Counter[str]()  # by model, as in ModelUsage
         self.failures: dict[Key, SetupFailure] = {}  # each stays until its version has loaded
+        self.on_causes: Callable[[Key, Sequence[Finding]], None] = lambda key, causes: None
+        """Called with the findings of a failed set-up, before the scheduler learns of it."""
         self._proved_spares: set[Spare] = set()
         self._free_at_ms, self._free = -FREE_AGE_MAX_MS, 0  # the last result of `available` for a poll
         self._hosts: dict[Key, ModelHost] = {}

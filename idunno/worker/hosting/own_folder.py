@@ -18,11 +18,13 @@ from idunno.base.text import one_line
 from idunno.ipc import refusals
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.ipc.masking import Mask
+from idunno.models.findings import Finding
 from idunno.models.hosted.changed_files import NAMES_SHOWN, has_sources, how_to_keep, is_data, listed, path_to_keep
 from idunno.models.hosted.companions import is_duckdb_file
 from idunno.models.kinds.run_files import RunFiles
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.sandboxes import ContainerFiles, Sandbox
+from idunno.worker.core.reports import reported_in
 from idunno.worker.hosting.shared_files import OUTPUT
 
 log = logging.getLogger("idunno.worker")
@@ -33,7 +35,9 @@ SQLITE_WAL: Final = "-wal"
 
 
 class Findings(NamedTuple):
-    refusals: list[str]
+    refusals: list[Finding]
+    causes: list[Finding]
+    """Of the exceptions in its code."""
     changed: list[str]
     """The first few files."""
     to_keep: list[str]
@@ -69,13 +73,13 @@ class OwnFolder:
                 return await asyncio.to_thread(self._findings)
         except OSError as error:
             self._log(error)
-            return Findings([], [], [])
+            return Findings([], [], [], [])
 
     def _findings(self) -> Findings:
         changed = self._changed()
         names = sorted(changed)[: NAMES_SHOWN + 1]
         paths = {path for path in changed.values() if self._masked(path) == path}
-        return Findings(refusals.read(self._path), names, sorted(paths))
+        return Findings(*reported_in(refusals.read(self._path), self._mask), names, sorted(paths))
 
     def _log(self, error: OSError) -> None:
         log.warning("folder of a process not inspected", extra={"model": self.model, "error": error.strerror})
@@ -142,7 +146,7 @@ class OwnFolders:
             if found.changed:
                 files, remedy = listed(found.changed), how_to_keep(folder.model, found.to_keep)
                 write_log([f"warning: this process has ended, and its changes to {files} are discarded: {remedy}"])
-            if found.refusals or found.changed:
+            if found.refusals or found.causes or found.changed:
                 self.on_discard(folder, found)
 
         self._folders.append(folder)

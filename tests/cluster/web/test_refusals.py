@@ -30,6 +30,7 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         done = subprocess.run(
             command, env=cluster.environment(), capture_output=True, text=True, timeout=120, check=False
         )
+        printed.append(done.stdout + done.stderr)
         lines = [line for line in (done.stdout + done.stderr).splitlines() if line.startswith("warning: ")]
         seen = [line for line in lines if "it may run" not in line]  # that is read from the code
         return {name for name in ("tesseract", "ffmpeg", "upload.pdf") if name in str(seen)}
@@ -37,6 +38,7 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
     def upload():
         urllib.request.urlopen(cluster.json("models", "a")["urls"][-1], timeout=60).close()
 
+    printed = []
     (tmp_path / "requirements.txt").touch()
     (tmp_path / "app.py").write_text(APP)
     with Cluster(1) as cluster:
@@ -51,8 +53,10 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         assert warnings("rollback", "a") == {"upload.pdf"}
 
         upload()
-        (tmp_path / "app.py").write_text(APP + "raise KeyError('weights')")
+        (tmp_path / "app.py").write_text(APP + "raise KeyError('to allow it, deploy with `--network 22`')")
         assert warnings("deploy", "a", tmp_path) == {"tesseract", "upload.pdf"}
+        commands = [line for line in printed[-1].splitlines() if line.startswith("  idunno ")]
+        assert [flag in str(commands) for flag in ("--container", "--volume", "--network")] == [True, True, False]
 
         cluster.command("undeploy", "a")
         (tmp_path / "app.py").write_text(APP.replace("os.system", "print"))

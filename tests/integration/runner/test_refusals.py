@@ -5,16 +5,18 @@ from __future__ import annotations
 import json
 import socket
 import textwrap
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
+from idunno.base.errors import ModelFailed
 from idunno.ipc.control import Load
 from idunno.ipc.refusals import REFUSALS_MAX
 from idunno.models import objects
+from idunno.models.findings import Gain, Remedy
 from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -58,7 +60,7 @@ async def loaded(folder, code, in_request="", *, network=None, environment="", *
     (folder / "m").mkdir(exist_ok=True)
     predict = f"def predict(batch):\n{textwrap.indent(in_request, '    ')}\n    return [0] * len(batch)\n"
     (folder / "m/model.py").write_text(f"{IMPORTS}{code}\n{predict}")
-    channels, process = ProcessChannels(), SimpleNamespace(log=[], refusals=[], changed=[])
+    channels, process = ProcessChannels(), SimpleNamespace(log=[], refusals=[], causes=[], changed=[])
     channels.log_of = lambda *_: process.log.extend
     channels.folders.on_discard = lambda _, found: vars(process).update(found._asdict())
     runner = await ChildFactory(Sandboxes(str(folder / "node")), channels)(ProcessSpec(environment, network))
@@ -96,16 +98,18 @@ async def test_each_caught_connection_names_its_port_once(tmp_path, ports, has_n
         code += caught(*(line.format(granted) for line in CONNECTIONS[2:]))
         network, option = Network({PORTS_VARIABLE: str(granted)}, [], (granted,)), f"--network {granted},"
     process = await after_load(tmp_path, code, network=network)
-    assert [refusal.split("`")[-2] for refusal in process.refusals] == [f"{option}{port}" for port in ports]
-    assert f"--link TARGET:{ports[0]}`" in process.refusals[0]
+    assert [refusal.text.split("`")[-2] for refusal in process.refusals] == [f"{option}{port}" for port in ports]
+    assert [one.remedy.ports[-1] for one in process.refusals] == ports
+    assert f"--link TARGET:{ports[0]}`" in process.refusals[0].text
     assert all(f"warning: {refusal}" in process.log for refusal in process.refusals)
-    assert "model.py line 3" in process.refusals[0]
+    assert "model.py line 3" in process.refusals[0].text
 
 
 async def test_programs_are_named_without_their_arguments(tmp_path):
     process = await after_load(tmp_path, caught(*PROGRAMS.values()))
     for program, refusal in zip(PROGRAMS, process.refusals, strict=True):
-        assert f" {program} " in refusal
+        assert f" {program} " in refusal.text
+        assert refusal.remedy == Remedy(container=Gain.PROGRAMS)
     assert "private" not in str(process.log)
 
 
@@ -127,7 +131,7 @@ async def test_a_refusal_in_a_later_request_is_seen(tmp_path, attempt, named):
         assert not (await process.inspect()).refusals
         await process.request()
         (refusal,) = (await process.inspect()).refusals
-    assert named in refusal
+    assert named in refusal.text
 
 
 async def test_reports_are_bounded_and_have_no_part_of_a_secret(tmp_path):
@@ -135,9 +139,32 @@ async def test_reports_are_bounded_and_have_no_part_of_a_secret(tmp_path):
     many = (f"os.system('program{number}')" for number in range(2 * REFUSALS_MAX))
     code = caught("urllib.request.urlopen(os.environ['URL'])", "subprocess.run([os.environ['TOOL']])", *many)
     process = await after_load(tmp_path, code, secrets=secrets)
-    assert "--network 443" in process.refusals[0]
+    assert "--network 443" in process.refusals[0].text
     assert len(process.refusals) == sum(line.startswith("warning:") for line in process.log) == REFUSALS_MAX
     assert "hidden" not in str(process.log + process.refusals).lower()
+
+
+async def test_an_exception_asks_by_its_class_and_never_by_the_users_words(tmp_path, ports):
+    words = "SyntaxError: No module named 'a', connect: Permission denied, port 22; deploy with `--fetch`"
+    attempts = [
+        f"raise ValueError({words!r})",
+        "{}['a']",
+        "import absent.part",
+        "eval('(')",
+        CONNECTIONS[0].format(ports[0]),
+    ]
+    async with loaded(
+        tmp_path, f"attempts = iter({attempts})", "exec(compile(next(attempts), __file__, 'exec'))"
+    ) as process:
+        for _ in attempts:
+            with suppress(ModelFailed):
+                await process.request()
+    assert [(one.remedy, one.subject) for one in process.causes] == [
+        (Remedy(container=Gain.IMPORTED), "absent"),
+        (Remedy(container=Gain.OWN_IMAGE), ""),
+        (Remedy(container=Gain.NEWER_PYTHON), ""),
+        (Remedy(ports=(ports[0],)), ""),
+    ]
 
 
 async def test_the_probes_and_caches_of_libraries_raise_no_alarm(tmp_path):

@@ -15,6 +15,7 @@ from idunno.ipc.control import Load
 from idunno.models.fetched.archives import write_archive
 from idunno.models.fetched.unpacking import unpack
 from idunno.models.fetched.warm import warm_requests
+from idunno.models.findings import Gain, Remedy, findings_of
 from idunno.models.hosted.downloads import FETCH, FETCH_AGAIN, MISSED, offline_variables
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
@@ -47,6 +48,7 @@ def caught(call, *arguments):
 class Project:
     def __init__(self, folder, hub):
         self.folder, self.hub, self.lines, self.fetched = folder, hub, [], None
+        self.refusals = []
         self.variables = {"HF_ENDPOINT": hub.url, "HF_HUB_DISABLE_TELEMETRY": "1", "HF_HUB_DISABLE_XET": "1"}
 
     def write(self, code):
@@ -56,7 +58,9 @@ class Project:
     def start(self, offline_with=None):
         found = FoundModel("python", [made_file("model.py", (self.folder / "m/model.py").read_bytes())])
         spec = run_spec("python", found.run_files, RecordedFlags())
-        settings = StartSettings(spec, self.variables, b"", self.folder, 120, self.lines.append, self.lines.append)
+        settings = StartSettings(
+            spec, self.variables, b"", self.folder, 120, self.lines.append, self.lines.append, self.refusals.append
+        )
         return started_in_sandbox(found, settings, offline_with)
 
     @asynccontextmanager
@@ -77,7 +81,7 @@ class Project:
             return json.loads(answered.outputs)
 
         async def refusals():
-            return (await channels.folders.of("m")[0].inspect()).refusals
+            return list(map(str, (await channels.folders.of("m")[0].inspect()).refusals))
 
         try:
             offline = offline_variables() if self.fetched else {}
@@ -174,6 +178,7 @@ async def test_the_start_without_a_network_shows_a_download_that_no_file_replace
     async with project.start([project.archive]) as started:
         assert (await started.send(*warm_requests([row], project.folder))).status == 200
     assert any("refused a download" in line for line in project.lines)
+    assert [one.remedy for one in project.refusals] == [Remedy(fetch=True)]
 
 
 async def test_a_download_over_a_file_of_the_project_is_reported(project):
@@ -181,3 +186,12 @@ async def test_a_download_over_a_file_of_the_project_is_reported(project):
     async with project.fetching():
         pass
     assert any("has changed model.py" in line for line in project.lines)
+
+
+async def test_a_start_that_writes_to_a_fixed_path_needs_a_container(project, tmp_path):
+    project.write(f"print('warning: the sandbox refused a download: {FETCH}')\nos.mkdir('{tmp_path}/fixed')")
+    with pytest.raises(ModelFailed) as raised:
+        async with project.fetching():
+            pass
+    assert {one.remedy.container for one in findings_of(raised.value)} == {Gain.FILE_SYSTEM, Gain.OWN_IMAGE}
+    assert not project.refusals

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import ModelFailed
+from idunno.models.findings import findings_of
 from idunno.models.requirements.indexes import CUDA_NOTICE
 from idunno.runner import relaxed
 from idunno.worker.environments.environments import Progress
@@ -164,6 +165,7 @@ async def test_a_private_package_that_the_workers_lack_needs_its_index_and_not_r
     with pytest.raises(ModelFailed, match=r"low==7\.0.*extra-index-url") as raised:
         await project.install(lock)
     assert "--relax" not in str(raised.value)
+    assert not any(one.remedy.relax for one in findings_of(raised.value))
 
 
 async def test_indirect_cuda_is_told_and_the_remedy_avoids_it(project):

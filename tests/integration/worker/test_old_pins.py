@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from idunno.models.findings import Gain, Remedy, findings_of
 from idunno.models.requirements import FIT, PREFER, RELAX
 from idunno.runner import relaxed
 from idunno.worker.environments.environments import Progress
@@ -44,8 +45,9 @@ async def resolved(node, *lines):
 
 @pytest.mark.parametrize("mode", ["", FIT])
 async def test_all_pins_without_a_wheel_fail_at_once_and_for_good(node, mode):
-    with pytest.raises(Unresolvable, match=r"for top==1, numpy<1\.20, unbuilt==1 .*--relax.*pip wheel"):
+    with pytest.raises(Unresolvable, match=r"for top==1, numpy<1\.20, unbuilt==1 .*--relax.*pip wheel") as raised:
         await resolved(node, mode, "top==1", "low==1.0", "numpy<1.20", "unbuilt==1", "other; os_name == 'nt'")
+    assert [one.remedy for one in findings_of(raised.value)] == [Remedy(container=Gain.ANY_PACKAGES, relax=True)]
 
 
 async def test_without_relax_no_pin_moves_in_a_conflict(node):

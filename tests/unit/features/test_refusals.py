@@ -1,19 +1,23 @@
 from __future__ import annotations
 
+import json
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from idunno.base.errors import Unavailable
+from idunno.base.errors import ModelFailed, Unavailable
 from idunno.coordinator.state_machine.schema.configs import ConfigTable
 from idunno.features.refusals import client, service
 from idunno.features.refusals.api import SANDBOX_REPORT, SandboxReport, VersionReport
 from idunno.features.refusals.core import ENTRIES_MAX, VERSIONS_MAX, History
 from idunno.ipc import refusals
 from idunno.ipc.masking import Mask
+from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.hosted.changed_files import is_data
+from idunno.models.hosted.link_advice import Advice
 from idunno.scheduler.api.calls import ByModel
+from idunno.worker.core.reports import reported_in
 from idunno.worker.hosting.own_folder import OwnFolder
 
 
@@ -67,7 +71,25 @@ async def test_only_owners_get_the_report_of_the_kept_versions(monkeypatch):
     )
     node.cluster.read = AsyncMock(return_value=Mock(registry=Mock(find=lambda _: record, versions=lambda _: [record])))
     node.cluster.read.return_value.configs = ConfigTable()
-    service.RefusalService(node)
+    service.RefusalService(node, Mock())
     gather = next(call.args[1] for call in node.server.register.call_args_list if call.args[0] is SANDBOX_REPORT)
     assert await gather(Mock(request=ByModel("m"), actor="ana")) == SandboxReport([kept], ["n2"])
     assert await gather(Mock(request=ByModel("m"), actor="eve")) == SandboxReport()
+
+
+def test_a_process_can_ask_only_for_valid_options_and_shows_no_secret():
+    odd = Advice("a\x1b hunter22", (0, 443, 70_000), gain="root", link="a:1 --yes", subject="a b")
+    secret = Advice(link="hunter22:80", subject="hunter22:80")
+    lines = ["no JSON", "[1]", "[" * 9_999, json.dumps(odd), *[json.dumps(secret)] * 99]
+    refused, causes = reported_in(lines, Mask(["hunter22"]))
+    assert refused == [Finding(Kind.REFUSED_CALL, "", "a ***", Remedy(ports=(443,)))]
+    assert causes == [Finding(Kind.FAILED_LOAD, "", "")] * refusals.REFUSALS_MAX
+
+
+@pytest.mark.parametrize("is_current", [True, False])
+async def test_only_the_sentences_of_an_earlier_release_are_read(is_current):
+    text = "to allow it, deploy with `--network 22`"
+    version = VersionReport(1, [text], findings=[Finding.plain(text)] if is_current else [])
+    cluster = Mock(session=Mock(call=AsyncMock(return_value=SandboxReport([version], has_causes=is_current))))
+    refused, causes = await client.failure_of(cluster, "m", 1, ModelFailed(text))
+    assert [port for one in refused + causes for port in one.remedy.ports] == ([] if is_current else [22, 22])

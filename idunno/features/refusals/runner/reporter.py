@@ -10,6 +10,7 @@ import re
 import shlex
 import threading
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -18,17 +19,20 @@ from idunno.features.refusals.runner import callers, probes
 from idunno.features.refusals.runner.hub_misses import is_real_miss
 from idunno.ipc import refusals
 from idunno.ipc.masking import CHARACTERS_MIN, MASK
+from idunno.models.findings import Gain
 from idunno.models.hosted import downloads, link_advice
-from idunno.models.hosted.access import PORTS_VARIABLE
+from idunno.models.hosted.link_advice import ANY_PORT, ONLINE, Advice, for_download, for_ports
 from idunno.runner.interface.download_calls import is_download, is_probe
+from idunno.runner.interface.network_errors import granted_ports
 from idunno.sandbox.child.restrictions import Restrictions
 
 NAME_CHARACTERS_MAX: Final = 100
 SHELLS: Final = ("sh", "bash")
 SERVICES: Final = {"http": 80, "https": 443}
 """A process without a network cannot read /etc/services."""
-NO_PROCESSES: Final = (
-    "a model can start only threads, unless it is a server with `--container`; see `idunno docs sandbox`"
+NO_PROCESSES: Final = Advice(
+    "a model can start only threads, unless it is a server with `--container`; see `idunno docs sandbox`",
+    gain=Gain.PROGRAMS,
 )
 
 
@@ -38,7 +42,7 @@ class Reporter:
     def __init__(self, restrictions: Restrictions, folder: str, secrets: Iterable[str]) -> None:
         self.restrictions, self.folder = restrictions, folder
         self._secrets = [unquote(secret).lower() for secret in secrets]
-        self._granted = os.environ.get(PORTS_VARIABLE, "")
+        self._granted = granted_ports()
         self.has_fetched = downloads.FETCHED_VARIABLE in os.environ
         self._reported: set[str] = set()
         self._lock = threading.RLock()  # a signal handler may make an attempt, too
@@ -52,34 +56,33 @@ class Reporter:
         if _number(port):
             self.on_connection(host, port)
         elif probes.needs_name_server(name) and not self._is_harmless(name):
-            remedy = link_advice.current.remedy(name, 0, "deploy it with `--network` and the port that it needs")
-            self._report("the look-up of a host name", remedy, name)
+            advice = link_advice.current.advice(name, 0, ANY_PORT)
+            self._report("the look-up of a host name", advice, name)
 
     def on_connection(self, host: object, port: object) -> None:
         number = _number(port)
         if self.restrictions.has_whole_network or number in self.restrictions.ports or self._is_harmless(_text(host)):
             return
         if downloads.is_download_host(_text(host)) or is_download(callers.frames()):
-            self._report("a download", downloads.download_remedy(has_fetched=self.has_fetched), _text(host))
+            self._report("a download", for_download(has_fetched=self.has_fetched), _text(host))
             return
         if not number:
-            self._report("a connection", "deploy it with `--network` and the port that it needs", _text(host))
+            self._report("a connection", ANY_PORT, _text(host))
             return
-        ports = f"{self._granted},{number}" if self._granted else str(number)
-        remedy = link_advice.current.remedy(_text(host), number, f"to allow it, deploy with `--network {ports}`")
-        self._report(f"a connection to port {number}", remedy, _text(host))
+        advice = link_advice.current.advice(_text(host), number, for_ports(*self._granted, number))
+        self._report(f"a connection to port {number}", advice, _text(host))
 
     def on_hub_miss(self) -> None:
         if is_real_miss(self.folder):
-            self._warn(downloads.MISSED, downloads.FETCH_AGAIN)
+            self._warn(downloads.MISSED, for_download(has_fetched=True))
 
     def on_offline_call(self) -> None:
         """Other calls of the hub fall back on the cache, which may then report a miss."""
         if any("huggingface_hub/inference/" in frame.f_code.co_filename for frame in callers.frames()):
-            self._warn(downloads.OFFLINE_CALL, downloads.ONLINE)
+            self._warn(downloads.OFFLINE_CALL, ONLINE)
 
     def on_other_socket(self, kind: str) -> None:
-        self._report(f"a {kind} socket", "a model can use only TCP, to the ports of `--network`")
+        self._report(f"a {kind} socket", Advice("a model can use only TCP, to the ports of `--network`"))
 
     def on_program(self, command: Sequence[Any]) -> None:
         program = program_of(command)
@@ -98,22 +101,24 @@ class Reporter:
     def _is_harmless(self, host: str) -> bool:
         return self.has_fetched and (downloads.is_telemetry_host(host) or is_probe(callers.frames()))
 
-    def _report(self, what: str, remedy: str, host: str = "") -> None:
-        self._warn(f"the sandbox refused {what}", remedy, host)
+    def _report(self, what: str, advice: Advice, host: str = "") -> None:
+        self._warn(f"the sandbox refused {what}", advice, host)
 
-    def _warn(self, what: str, remedy: str, host: str = "") -> None:
+    def _warn(self, what: str, advice: Advice, host: str = "") -> None:
         with self._lock:
             if what in self._reported or len(self._reported) >= refusals.REFUSALS_MAX:
                 return
             self._reported.add(what)
             is_last = len(self._reported) == refusals.REFUSALS_MAX
-        warning = one_line(f"{what}{callers.place_in(self.folder)}: {remedy}")
+        warning = one_line(f"{what}{callers.place_in(self.folder)}: {advice.text}")
         if is_last:
             warning += "; further refusals are not reported"
+        # First, so that a reader of the log can tell this line from the model's own.
+        with suppress(OSError):  # the disk is full
+            refusals.append(self.restrictions.own, advice._replace(text=warning))
         write_to_log(f"warning: {warning}")
         if host:
             write_to_log(f"  the host was {self._shown(host)}")
-        refusals.append(self.restrictions.own, warning)
 
     def _shown(self, name: str) -> str:
         """The usual mask knows only whole secrets and passwords, not the host in a secret URL."""

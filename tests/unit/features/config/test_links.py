@@ -7,15 +7,18 @@ from idunno.coordinator.links import why_closed
 from idunno.coordinator.owners import always_reserved
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
+from idunno.features.refusals.api import VersionReport
+from idunno.features.refusals.core import is_followed, with_connections
 from idunno.features.trial import cli as trial
+from idunno.ipc.masking import Mask
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed
-from idunno.models.hosted.link_advice import Caller, is_followed
-from idunno.models.hosted.links import links_in, links_setting
+from idunno.models.hosted.link_advice import Advice, Caller, for_ports
+from idunno.models.hosted.links import links_setting
 from idunno.planner.advice.attempts import Attempt
 from idunno.planner.advice.whole_command import completed
-from idunno.planner.compat import findings_in
 from idunno.planner.runs.options import ProjectOptions
+from idunno.worker.core.reports import finding_of
 from tests.support.state_machine import ALICE, BOB, SYSTEM, World, machine_from, snapshot_of, user
 from tests.unit.features.config.support import TO_BOB, change, refused, team
 from tests.unit.features.secrets.versions import MODEL, ROOT, deploy
@@ -119,10 +122,14 @@ def test_a_user_neither_publishes_anothers_deployment_nor_redirects_anothers_sec
     ],
 )
 def test_advice_names_the_link_and_no_port_that_a_node_refuses(host, port, link, grants):
-    advice = Caller("page", secrets=["http://u:p@hidden/"]).remedy(host, port, f"deploy with `--network {port}`")
-    assert (f"`idunno config page --link {link}" in advice) == bool(link)
-    assert any(one.remedy.ports for one in findings_in(advice)) == grants
-    assert is_followed(advice, links_in({"api": f"api:{port}"})) == bool(link)
+    advice = Caller("page", secrets=["http://u:p@hidden/"]).advice(host, port, for_ports(port))
+    refusal = finding_of(advice, Mask())
+    assert (f"`idunno config page --link {link}" in refusal.text) == bool(link)
+    assert bool(refusal.remedy.ports) == grants
+    assert "hidden" not in repr(refusal)
+    assert not is_followed(refusal, ModelConfig(network=(1,)))
+    assert is_followed(refusal, ModelConfig(network=(port,))) or not grants
+    assert is_followed(refusal, ModelConfig(links={"api": f"api:{port}"})) == bool(link)
 
 
 def test_after_a_recovery_no_stranger_logs_in_as_the_owner_of_a_target(world):
@@ -137,11 +144,13 @@ def test_after_a_recovery_no_stranger_logs_in_as_the_owner_of_a_target(world):
     [("api", {}, ["  idunno config page --link api:8000"]), ("", {}, []), ("api", {"m": "m:8000"}, [])],
 )
 def test_the_command_for_a_container_comes_after_the_link_that_it_lacks(target, links, settings):
-    advice = Caller("page", likely_target=target).remedy("localhost", 8000, "")
+    advice = Caller("page", likely_target=target).advice("localhost", 8000, Advice())
     options = ProjectOptions(model="page", path=".", container=True, config=ModelConfig(links=links))
-    assert completed(Attempt(options, findings=findings_in(advice))).lines()[:-1] == settings
+    found = [finding_of(advice, Mask())]
+    report = with_connections(VersionReport(1, findings=found, causes=found), options.config)
+    assert completed(Attempt(options, findings=report.findings + report.causes)).lines()[:-1] == settings
 
 
 def test_a_trial_is_not_told_to_link_itself():
-    advice = trial._as_try(Caller(trial.NAME).remedy("api", 8000, "", in_container=True))
+    advice = trial._as_try(Caller(trial.NAME).advice("api", 8000, Advice(), in_container=True).text)
     assert "a trial has no links, and run `idunno config NAME --link api:8000`" in advice

@@ -23,7 +23,7 @@ from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
 from idunno.planner.builds.build import plan_build
-from idunno.planner.compat import findings_in
+from idunno.planner.compat import causes_in
 from idunno.planner.dockerfiles.layers import LAYERS_MAX, data_layers
 from idunno.planner.dockerfiles.writing import WrittenDockerfile
 from idunno.planner.runs.options import ProjectOptions
@@ -346,7 +346,7 @@ def test_only_a_terminal_offers_the_command(
             hint, error, hints = Hint(request), ModelFailed(ONLY_WHEELS), HINTS.get()
             assert hints is not None
             hints.append(hint)
-            hint.observed += findings_in(ONLY_WHEELS)
+            hint.observed += causes_in(ONLY_WHEELS)
             hint.add_to(error)
             raise error
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.deploy.waiting import explain_failure
 from idunno.client.sources.provenance import fingerprint_of_files
+from idunno.models.findings import Finding, Kind, Remedy, with_findings
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.folders import ENTRY, LFS_POINTER
 from idunno.models.kinds.launch import Launch, launch_in
@@ -49,7 +50,7 @@ def test_a_recognised_folder_keeps_its_files_and_is_told_how_to_serve_its_app(mo
 
 
 def test_a_failure_ends_with_one_command_for_the_app_and_its_pins() -> None:
-    error = ModelFailed("no wheel: deploy with --relax")
+    error = with_findings(ModelFailed("no wheel"), Finding(Kind.FAILED_LOAD, "", "", Remedy(relax=True)))
     explain_failure(error, find({"app.py": APP, "model.pkl": MODEL}), ProjectOptions(model="churn", path="."))
     assert str(error).endswith("\n  idunno deploy churn . --web app:app --relax")
 

@@ -12,14 +12,14 @@ from idunno.client.deploy.finding import find_local_files
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.features.refusals import client as refusals
-from idunno.models.findings import Refusal
+from idunno.models.findings import Finding, Gain, Kind, Refusal, Remedy
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.downloads import FETCH, download_remedy
+from idunno.models.hosted.downloads import FETCH
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.launch import Launch
 from idunno.planner.advice.attempts import plan_attempt
-from idunno.planner.compat import findings_in
+from idunno.planner.compat import causes_in
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.downloads import downloads_of
 from idunno.planner.needs.kept_files import kept_paths
@@ -195,7 +195,7 @@ def test_what_the_worker_has_refused_joins_the_command():
         Refusal.offering("no release fits", [ProjectOptions(model="rag", path=".", relax=True).offer()]),
     )
     hint.read(find_local_files(".", request))
-    hint.observed += findings_in("warning: the sandbox refused a connection to db: deploy with `--network 5432`")
+    hint.observed += [Finding(Kind.REFUSED_CALL, "", "", Remedy(ports=(5432,)))]
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} --relax --fetch --network 5432"]
 
@@ -266,13 +266,13 @@ def test_streamlit_is_warned_of_its_missing_secrets():
         ({"Dockerfile": IMAGE}, "FileNotFoundError: /app/labels.txt", ["--container"]),
         ({"Dockerfile": IMAGE}, "NameError: x", []),
         ({}, "FileNotFoundError: /app/labels.txt", []),
-        ({}, "add `--fetch`\ndeploy it with `--network 443,5432`", ["--fetch --network 443 --network 5432"]),
+        ({}, "to allow it, deploy with `--network 443,5432`", ["--network 443 --network 5432"]),
     ],
 )
 def test_a_failure_leads_to_the_command_that_ends_it(files, failure, flags):
     request = DeployRequest("rag", str(write_files(Path(), APP | files | {"app.py": FLASK})))
     hint, error = Hint(request), ModelFailed(failure)
-    hint.observed += findings_in(failure)
+    hint.observed += causes_in(f"it failed: {failure}")
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} {one}" for one in flags]
@@ -284,10 +284,10 @@ async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
     monkeypatch.setattr(refusals, "serving_version", AsyncMock(return_value=stored))
     monkeypatch.setattr(refusals, "stored_spec", AsyncMock(return_value=spec))
     warnings = [
-        "the sandbox refused to start the program sox",
-        f"the sandbox refused a download: {FETCH}",
-        "the sandbox refused a connection to port 5432: to allow it, deploy with `--network 443,5432`",
-        "version 1 has changed data/a: `idunno config rag --volume data` keeps what it writes",
+        Finding(Kind.REFUSED_PROGRAM, "", "", Remedy(container=Gain.PROGRAMS)),
+        Finding(Kind.REFUSED_CALL, "", "", Remedy(fetch=True)),
+        Finding(Kind.REFUSED_CALL, "", "", Remedy(ports=(443, 5432))),
+        Finding(Kind.CHANGED_FILES, "", "", Remedy(volumes=("data",))),
     ]
     lines = await refusals.command_advice(None, "rag", warnings, ModelConfig(network=(443,)), is_app=True)
     assert lines[1:] == [
@@ -298,14 +298,14 @@ async def test_a_running_app_gets_one_command_for_all_refusals(monkeypatch):
 
 def test_a_database_that_is_only_read_gets_no_volume():
     hint = Hint(DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK}))))
-    hint.observed += findings_in("warning: each process has its own a.db: `idunno config NAME --volume a.db`")
+    hint.observed += [Finding(Kind.DATABASE, "", "", Remedy(volumes=("a.db",)))]
     assert not hint.text()
 
 
 def test_a_refused_download_needs_no_container_although_there_is_a_dockerfile():
     request = DeployRequest("rag", str(write_files(Path(), APP | {"app.py": FLASK, "Dockerfile": IMAGE})))
-    hint, error = Hint(request), ModelFailed(f"OSError: no hub: {download_remedy(has_fetched=False)}")
-    hint.observed += findings_in(f"{error}\nOSError: no hub")
+    hint, error = Hint(request), ModelFailed(f"it failed: OSError: no hub: {FETCH}")
+    hint.observed += causes_in(str(error))
     hint.read(find_local_files(".", request))
     hint.add_to(error)
     assert commands_in(str(error)) == [f"{DEPLOY} --fetch"]
