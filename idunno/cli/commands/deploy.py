@@ -16,8 +16,20 @@ from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFou
 from idunno.cli.common import owners, render
 from idunno.cli.common.command_offer import offering_command
 from idunno.cli.common.deployed import show_deployed
-from idunno.cli.common.options import BATCH, LOCAL, MODEL, TEXT, Count, Section, command, repeated, settings
+from idunno.cli.common.options import (
+    BATCH,
+    LOCAL,
+    MODEL,
+    TEXT,
+    Count,
+    Section,
+    command,
+    repeated,
+    settings,
+    split_at_separator,
+)
 from idunno.cli.common.project_options import (
+    PROJECT_HEADINGS,
     ProjectFlags,
     key_values,
     project_of,
@@ -62,6 +74,7 @@ SETTINGS_S: Final = 2.0
 class DeployOptions(ProjectFlags):
     """The options of `deploy`, as click passes them."""
 
+    arguments: tuple[str, ...]
     reset_options: bool
     dry_run: bool
     workers: int | None
@@ -86,11 +99,38 @@ class DeployOptions(ProjectFlags):
     yes: bool
 
 
-@command(
-    "deploy", section=Section.EVERYDAY, brief="serve a model", example="idunno deploy digits digits.onnx --workers 3"
-)
+_HEADINGS: Final = {
+    **PROJECT_HEADINGS,
+    "Model": ("--api", "--task", "--quantize", "--option"),
+    "Workers": ("--workers", "--min-workers", "--max-workers", "--batch-size", "--weight", "--require", "--device"),
+    "Rollout and checks": (
+        "--canary",
+        "--shadow",
+        "--rule",
+        "--strict",
+        "--expect",
+        "--reference",
+        "--reference-exclude",
+    ),
+}
+_EXAMPLES: Final = """\
+idunno deploy churn . --route /predict
+idunno deploy digits digits.onnx --workers 3
+idunno deploy speech . --container --target cpu --build-arg MODEL=small
+idunno deploy embed image:ghcr.io/acme/embed:1.2 -- --model /models/small"""
+
+
+def _after_separator(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
+    stray, arguments = split_at_separator(given)
+    if stray:
+        raise usage(f"got an unexpected extra argument ({stray[0][:80]}): those for a container go after `--`")
+    return arguments
+
+
+@command("deploy", section=Section.EVERYDAY, brief="serve a model", example=_EXAMPLES, headings=_HEADINGS)
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
+@click.argument("arguments", nargs=-1, callback=_after_separator, metavar="[-- ARGUMENT...]")
 @project_options
 @click.option(
     "--reset-options",
@@ -186,7 +226,8 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
 
     With --container, any HTTP server runs, with its own Python and system packages. PATH may then
     be a Dockerfile. image:REGISTRY/NAME:TAG and image:./saved.tar are images that are already
-    built: see `idunno docs containers`.
+    built. Each ARGUMENT goes to the image's entry point, as in `docker run IMAGE ARGUMENT...`: see
+    `idunno docs containers`.
 
     With --fetch, the weights that a project downloads become part of its versions, and workers
     need no internet: see `idunno docs fetch`.
@@ -209,7 +250,7 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     if options["rule"] == NO_RULE:
         options["rule"] = None
     _check_usage(options)
-    repeat_in_suggestions(but={"name", "path", "dry_run", "reset_options", *ProjectFlags.__annotations__})
+    repeat_in_suggestions(but={"name", "path", "arguments", "dry_run", "reset_options", *ProjectFlags.__annotations__})
     if options["dry_run"]:
         _show_plan(_request(name, path, options))
         return
@@ -265,7 +306,7 @@ def _request(name: str, path: str, options: DeployOptions, *, must_answer: bool 
         path,
         api=options["api"],
         choices=Choices.of(options["task"] or "", options["quantize"] or "", options["options"]),
-        project=replace(project_of(options), reset=options["reset_options"]),
+        project=replace(project_of(options), arguments=options["arguments"], reset=options["reset_options"]),
         secrets=options["secrets"],
         ports=options["network"],
         needs=StatedNeeds.of(_labels(options["require"]), options["device"] or ""),

@@ -180,6 +180,8 @@ async def _fetched(cluster: Cluster, found: ModelSignature) -> tuple[list[str], 
 
 
 def _container(container: Container | None) -> Iterator[str]:
+    from idunno.models.hosted.containers import flag_words
+
     if container is None:
         return
     yield "container"
@@ -187,7 +189,7 @@ def _container(container: Container | None) -> Iterator[str]:
     if container.command and "--command" not in dict(container.flags):
         yield f"  command: {shlex.join(container.command)}"
     if container.flags:
-        yield f"  deployed with {' '.join(map(shlex.join, container.flags))}"
+        yield f"  deployed with {' '.join(shlex.join(flag_words(one)) for one in container.flags)}"
 
 
 def _container_json(container: Container) -> dict[str, object]:

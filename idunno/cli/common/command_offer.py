@@ -84,6 +84,10 @@ def _arguments_of(options: ProjectOptions) -> dict[str, Any]:
         "env_file",
         "env",
         "command",
+        "port",
+        "target",
+        "build_args",
+        "arguments",
         "fetch",
     )
     context, numbers = click.get_current_context(), options.serving.numbers

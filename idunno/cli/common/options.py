@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
@@ -21,6 +21,7 @@ import click
 from idunno.base.times import DURATION_MAX_S, age_ms, parse_duration_s, parse_until
 
 _META: Final = "idunno.settings."
+_AFTER_SEPARATOR: Final = "idunno.words_after_separator"
 COUNT_MAX: Final = 2**31 - 1
 """The largest count. The cluster decides what is too many; this limit only makes sure that the
 number can be sent."""
@@ -44,6 +45,12 @@ class Settings:
 def settings() -> Settings:
     meta = click.get_current_context().meta
     return Settings(bool(meta.get(_META + "json")), meta.get(_META + "cluster"), meta.get(_META + "timeout"))
+
+
+def split_at_separator(words: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The last arguments of the command that runs: those before its `--`, and those after it."""
+    count_before = max(0, len(words) - click.get_current_context().meta[_AFTER_SEPARATOR])
+    return words[:count_before], words[count_before:]
 
 
 def stated(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -263,6 +270,7 @@ def _common() -> list[click.Parameter]:
 
 DATASET_HELP: Final = "Dataset: "
 """The beginning of the help of each option that only dataset jobs have."""
+_OF_DATASETS: Final = "Options of dataset jobs"
 
 
 class Section(Enum):
@@ -278,26 +286,49 @@ class Section(Enum):
 
 class Command(click.Command):
     """A command or group with an example and the common options. A top-level one also has a
-    `section` and a `brief` for `idunno --help`."""
+    `section` and a `brief` for `idunno --help`. `example` may have several lines. `headings` has
+    the flags that its help lists under each heading."""
 
     def __init__(
-        self, name: str | None, *, example: str, section: Section | None = None, brief: str = "", **attributes: Any
+        self,
+        name: str | None,
+        *,
+        example: str,
+        section: Section | None = None,
+        brief: str = "",
+        headings: Mapping[str, Sequence[str]] | None = None,
+        **attributes: Any,
     ) -> None:
-        super().__init__(name, epilog=f"\b\nExample:\n  {example}", short_help=brief or None, **attributes)
-        self.example, self.section = example, section
+        self.examples, self.section, self.headings = example.splitlines(), section, headings or {}
+        title = "Examples:" if len(self.examples) > 1 else "Example:"
+        epilog = "\n  ".join([f"\b\n{title}", *self.examples])
+        super().__init__(name, epilog=epilog, short_help=brief or None, **attributes)
         self.params.extend(_common())
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Click drops the `--`, so note where it was."""
+        ctx.meta[_AFTER_SEPARATOR] = len(args) - args.index("--") - 1 if "--" in args else 0
+        return super().parse_args(ctx, args)
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the options of dataset jobs under a heading of their own."""
-        rows = [row for option in self.get_params(ctx) if (row := option.get_help_record(ctx))]
-        of_datasets = {names: text.removeprefix(DATASET_HELP) for names, text in rows if text.startswith(DATASET_HELP)}
-        if not of_datasets:
-            super().format_options(ctx, formatter)
+        """List the options under their headings."""
+        heading_of = {flag: heading for heading, flags in self.headings.items() for flag in flags}
+        sections: dict[str, list[tuple[str, str]]] = {one: [] for one in ("Options", *self.headings, _OF_DATASETS)}
+        for option in self.get_params(ctx):
+            if not isinstance(option, click.Option) or (row := option.get_help_record(ctx)) is None:
+                continue
+            if row[1].startswith(DATASET_HELP):
+                text = row[1].removeprefix(DATASET_HELP)
+                sections[_OF_DATASETS].append((row[0], text[0].upper() + text[1:]))
+            else:
+                sections[heading_of.get(option.opts[0], "Options")].append(row)
+        if not (self.headings or sections[_OF_DATASETS]):
+            super().format_options(ctx, formatter)  # a group adds its commands
             return
-        with formatter.section("Options"):
-            formatter.write_dl([(names, text) for names, text in rows if names not in of_datasets])
-        with formatter.section("Options of dataset jobs"):
-            formatter.write_dl([(names, text[0].upper() + text[1:]) for names, text in of_datasets.items()])
+        for heading, rows in sections.items():
+            if rows:
+                with formatter.section(heading):
+                    formatter.write_dl(rows)
 
 
 class Group(Command, click.Group):

@@ -30,6 +30,8 @@ class ProjectFlags(TypedDict):
     port: int
     python: str
     apt: tuple[str, ...]
+    target: str
+    build_args: dict[str, str | None]
     fetch: bool | None
     warm: tuple[str, ...]
 
@@ -51,6 +53,8 @@ def project_of(flags: ProjectFlags) -> ProjectOptions:
         port=flags["port"],
         python=flags["python"],
         apt=flags["apt"],
+        target=flags["target"],
+        build_args=flags["build_args"],
         fetch=flags["fetch"],
         warm=flags["warm"],
     )
@@ -80,6 +84,19 @@ def _port(ctx: click.Context, param: click.Parameter, given: int | None) -> int:
 def _packages(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(",".join(given).replace(",", " ").split())
 
+
+def _build_args(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str | None]:
+    from idunno.planner.runs.options import as_build_args
+
+    return as_build_args(given)
+
+
+PROJECT_HEADINGS: Final = {
+    "Project": ("--web", "--route", "--requirements", "--group", "--extra", "--relax"),
+    "Variables and network": ("--env", "--env-file", "--secret", "--network"),
+    "Container": ("--container", "--build-arg", "--target", "--command", "--port", "--python", "--apt"),
+    "Downloads": ("--fetch", "--warm"),
+}
 
 project_options: Final = together(
     click.option(
@@ -123,7 +140,19 @@ project_options: Final = together(
         help="Build the project's Dockerfile, or write one, and run that image. [default: as the last version]",
     ),
     click.option(
-        "--command", default="", metavar="LINE", help="What starts the container's server. [default: its own]"
+        "--build-arg",
+        "build_args",
+        multiple=True,
+        callback=_build_args,
+        metavar="NAME[=VALUE]",
+        help="A value for an ARG of the Dockerfile; without one, that of your environment. May be repeated.",
+    ),
+    click.option("--target", default="", metavar="STAGE", help="The stage to build. [default: Compose's, or the last]"),
+    click.option(
+        "--command",
+        default="",
+        metavar="LINE",
+        help="What starts the container's server, in place of ENTRYPOINT and CMD.",
     ),
     click.option(
         "--port",

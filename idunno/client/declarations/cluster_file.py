@@ -37,7 +37,7 @@ from idunno.models.hosted.links import links_in, links_setting
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.sizes import exact_size
 from idunno.models.hosted.volumes import normal_path
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions, as_build_args
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
 
@@ -85,6 +85,10 @@ class ModelEntry(msgspec.Struct, frozen=True):
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     python: str = ""
     apt: list[str] = []
+    target: str = ""
+    build_args: dict[str, str] | list[str] = {}
+    """A table, or words as for `--build-arg`."""
+    arguments: list[str] = []
     fetch: bool | None = None
     """True fetches only if the serving version has no fetched files that fit."""
     warm: list[str] = []
@@ -110,6 +114,9 @@ class ModelEntry(msgspec.Struct, frozen=True):
             port=self.port,
             python=self.python,
             apt=tuple(self.apt),
+            target=self.target,
+            build_args=as_build_args(self.build_args),
+            arguments=tuple(self.arguments),
             fetch=self.fetch,
             warm=tuple(self.warm),
             warm_folder=folder,

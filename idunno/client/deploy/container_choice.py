@@ -12,6 +12,7 @@ from idunno.client.connection.base import Base
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.sources.provenance import Resolved
 from idunno.planner.builds.places import implies_container
+from idunno.planner.runs.options import flag_name
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 
 NO_GPU: Final = "a container gets no GPU: deploy it with `--device cpu`"
@@ -52,7 +53,7 @@ def is_container(request: DeployRequest, *, is_remembered: bool) -> bool:
         return True
     if not (is_remembered if wanted is None else wanted):
         if flags := request.project.container_flags():
-            raise InvalidArgument(f"{flags[0][0]} is for a container: add `--container`, or omit it")
+            raise InvalidArgument(f"{flag_name(flags[0][0])} is for a container: add `--container`, or omit it")
         return False
     if not _is_local(path):
         how = "omit `--container`" if wanted else f"add `--no-container`, since {request.model} remembers `--container`"

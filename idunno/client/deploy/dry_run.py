@@ -24,7 +24,7 @@ from idunno.models.hosted.replication import WorkerCounts, is_one_process
 from idunno.models.kinds import FoundModel, kind, size_text
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.projects.survey import surveying
-from idunno.planner.runs.options import ProjectOptions, as_names, as_path
+from idunno.planner.runs.options import ProjectOptions, as_build_args, as_names, as_path
 from idunno.planner.runs.spec import RecordedFlags, run_spec
 from idunno.planner.runs.supplied import unsupplied
 
@@ -66,6 +66,9 @@ def plan_deploy(
     port: int = 0,
     python: str = "",
     apt: Sequence[str] = (),
+    target: str = "",
+    build_args: Mapping[str, str | None] | None = None,
+    arguments: Sequence[str] = (),
     fetch: bool | None = None,
     warm: Sequence[str] = (),
     workers: int = 0,
@@ -98,6 +101,9 @@ def plan_deploy(
             port=port,
             python=python,
             apt=as_names(apt),
+            target=target,
+            build_args=as_build_args(build_args),
+            arguments=as_names(arguments),
             fetch=fetch,
             warm=as_names(warm),
         ),

@@ -92,6 +92,9 @@ class Models(Base):
         port: int = 0,
         python: str = "",
         apt: Sequence[str] = (),
+        target: str = "",
+        build_args: Mapping[str, str | None] | None = None,
+        arguments: Sequence[str] = (),
         fetch: bool | None = None,
         warm: Sequence[str] = (),
         reset_options: bool = False,
@@ -119,7 +122,9 @@ class Models(Base):
         one that idunno writes for the version `python` and the Debian packages in `apt`. The name
         remembers that, until `container=False`. The strings "image:REGISTRY/NAME:TAG" and
         "image:./saved.tar" name an image that is already built. `command` is the line that starts
-        its server, and `port` is where that listens: see `idunno docs containers`.
+        its server, and `port` is where that listens. `arguments` go to the image's entry point, in
+        place of its CMD. `target` is the Dockerfile's stage to build, and `build_args` has values
+        for its ARGs, where None takes one from the environment: see `idunno docs containers`.
 
         With `fetch=True`, the project starts once on this machine, with a network, and gets the
         requests in `warm`, such as 'POST /ask {"q": "hi"}'. What it downloads becomes part of this
@@ -184,7 +189,7 @@ class Models(Base):
         from idunno.client.deploy.request import DeployRequest, Listener, Rollout
         from idunno.client.deploy.steps import run_deploy
         from idunno.models.kinds.repositories import Choices
-        from idunno.planner.runs.options import ProjectOptions, as_names, as_path
+        from idunno.planner.runs.options import ProjectOptions, as_build_args, as_names, as_path
 
         request = DeployRequest(
             model,
@@ -205,6 +210,9 @@ class Models(Base):
                 port=port,
                 python=python,
                 apt=as_names(apt),
+                target=target,
+                build_args=as_build_args(build_args),
+                arguments=as_names(arguments),
                 fetch=fetch,
                 warm=as_names(warm),
                 reset=reset_options,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -28,7 +29,7 @@ from idunno.models.findings import (
     with_findings,
 )
 from idunno.models.kinds import FoundModel
-from idunno.planner.builds.places import IMAGE, archive_in, is_image
+from idunno.models.known.credentials import redacted
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, DeployModel, GetModel, ModelInfo
@@ -137,8 +138,8 @@ def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptio
     """Add what the version lacked to the error, and the deploys to try next, which it returns."""
     pythons = [text for text in found.other_pythons if text not in str(error)]
     lines = [f"warning: {text}" for text in (*pythons, *found.warnings)]
-    if is_image(project.path) and "model.toml" in str(error):
-        lines.insert(0, _place_of_toml(project.path))
+    if replaced := _replaced_entry_point(found, project.command):
+        lines.append(replaced)
     offers = _next_deploys(found, project, findings_of(error))
     if offers and found.app_commands:
         lines = [line.replace(found.app_commands, offered_commands(offers)) for line in lines]
@@ -158,12 +159,14 @@ def _next_deploys(found: FoundModel, project: ProjectOptions, causes: Sequence[F
     return (project.offer(),) if found.unused_env_file and not apps else ()
 
 
-def _place_of_toml(image: str) -> str:
-    if (archive := archive_in(image)) is not None:
-        return f"the model.toml of this image is the file {archive.with_suffix('.toml')}"
+def _replaced_entry_point(found: FoundModel, command: str) -> str:
+    """A warning if `--command` may have been meant as arguments; else ""."""
+    entry_point = shlex.join(found.image.config.entrypoint or ()) if found.image else ""
+    if not (command and entry_point) or command.startswith(entry_point):
+        return ""
     return (
-        "to give this image a model.toml, put that into a new folder, beside a Dockerfile with the one line "
-        f"`FROM {image.removeprefix(IMAGE)}`, and deploy the folder with `--container`"
+        f"warning: `--command` has replaced the image's ENTRYPOINT, `{redacted(entry_point)}`: to keep that, end the "
+        f"deploy with `-- {redacted(command)}` instead"
     )
 
 

@@ -23,7 +23,7 @@ from idunno.models.hosted.config import NO_CONFIG, ModelConfig
 from idunno.models.hosted.link_advice import unused_links
 from idunno.models.kinds.launch import RUNSERVER, Launch, Start
 from idunno.planner.compat import causes_in, refusal_findings, stored_findings
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions, recorded_options
 from idunno.scheduler.api.calls import ByModel
 
 log = logging.getLogger("idunno.client")
@@ -121,15 +121,11 @@ def stored_options(
     sources = [*files, *start.pythons, *(one.file for one in stored_findings(start.differences, start.findings))]
     uses_dockerfile = in_container and any(re.search("(?i)(docker|container)file", name) for name in sources)
     names_app = launch.app and not (launch.container or uses_dockerfile or start.server == RUNSERVER)
-    flags = launch.container.flags if launch.container else ()
-    return ProjectOptions(
+    return replace(
+        recorded_options(launch.container),
         model=model,
         path=".",
         container=True if in_container or launch.container else None,
-        command=dict(flags).get("--command", ""),
-        port=launch.container.port if launch.container else 0,
-        python=dict(flags).get("--python", ""),
-        apt=tuple(value for flag, value in flags if flag == "--apt"),
         web=_app_by_file(launch, files) if names_app else "",
         route=launch.route,
         env=launch.env,

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import click
@@ -12,8 +14,8 @@ import click
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.cli.commands.predictions import given_input, output_lines
 from idunno.cli.common.command_offer import late_hint, offering_command
-from idunno.cli.common.options import LOCAL, Section, command
-from idunno.cli.common.project_options import ProjectFlags, project_options
+from idunno.cli.common.options import LOCAL, Section, command, split_at_separator
+from idunno.cli.common.project_options import PROJECT_HEADINGS, ProjectFlags, project_options
 from idunno.cli.common.running import can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import param_option
 from idunno.cli.common.web_urls import web_urls
@@ -33,25 +35,38 @@ POLL_S: Final = 0.05
     section=Section.EVERYDAY,
     brief="run a project once",
     example="""idunno try . '{"tenure": 5}' --route /predict""",
+    headings=PROJECT_HEADINGS,
 )
 @click.argument("path", type=LOCAL)
-@click.argument("data", nargs=-1, metavar="[VALUE|FILE]...")
+@click.argument("data", nargs=-1, metavar="[VALUE|FILE]... [-- ARGUMENT...]")
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 @project_options
 @param_option
 @offering_command
-def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **options: Unpack[ProjectFlags]) -> None:
+def try_(
+    path: str,
+    data: tuple[str, ...],
+    api: str,
+    params: dict[str, Any],
+    arguments: tuple[str, ...] = (),
+    **options: Unpack[ProjectFlags],
+) -> None:
     """Load the project or model in PATH on a temporary node, in the real sandbox, and send it one
     request, as `idunno predict` does. Its prints and tracebacks go to standard error.
 
     It needs no cluster, and keeps its packages for the next time. The value of each --secret comes
     from the environment variable of its name. With --container or image:, the node needs Podman.
     On a terminal, a Gradio or Streamlit app without an input is served until Ctrl-C.
+
+    For a container, the words after -- go to its entry point, as with `idunno deploy`. With
+    --route, they do so only if one is an option, such as --model; otherwise they are inputs.
     """
     import asyncio
 
     from idunno.client.temporary import trial_node
 
+    data, typed = _split_words(data, path, options)
+    arguments = arguments or typed  # a suggested command brings its own
     began, given = time.monotonic(), given_input(data) if data else None
     if unset := [name for name in options["secrets"] if name not in os.environ]:
         raise usage(f"a temporary node has no secrets: set the environment variable {unset[0]}")
@@ -64,7 +79,7 @@ def try_(path: str, data: tuple[str, ...], api: str, params: dict[str, Any], **o
         nonlocal page
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        info = await cluster.deploy(NAME, path, api=api, told=output.tell, **options)
+        info = await cluster.deploy(NAME, path, api=api, arguments=arguments, told=output.tell, **options)
         if not data:
             urls = await web_urls(cluster, info)
             page = urls.notes()[0] if urls.is_page else ""
@@ -113,6 +128,18 @@ class _Output:
             self.tell(line)
         else:
             note(_as_try(line))
+
+
+def _split_words(words: tuple[str, ...], path: str, options: ProjectFlags) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The inputs, and the arguments of a container. `--` may also precede an input such as -5."""
+    from idunno.planner.builds.places import implies_container, is_export
+
+    before, after = split_at_separator(words)
+    if not (options["container"] or implies_container(path)):
+        return words, ()
+    takes_inputs = bool(options["route"]) or is_export(Path(path))
+    has_option = any(re.match(r"--?[A-Za-z][\w.-]*(=|$)", word) and not os.path.exists(word) for word in after)
+    return (words, ()) if takes_inputs and not has_option else (before, after)
 
 
 def _as_try(advice: str) -> str:

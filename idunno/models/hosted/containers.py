@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Final
 
 import msgspec
 
 CONTAINERS_SINCE: Final = 9
 """The state machine version that brought them."""
+ARGUMENTS: Final = "--"
+"""The flag under which the entry point's arguments are recorded, as one line for a shell."""
 
 
 class Container(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -22,13 +25,29 @@ class Container(msgspec.Struct, frozen=True, omit_defaults=True):
     framework: str = ""  # "Gradio" or "Streamlit": it has a page, whose sessions live in one process
     has_hub_cache: bool = False  # its build has downloaded a model of the Hugging Face Hub
     # These two are for the client of the next deploy.
-    flags: tuple[tuple[str, str], ...] = ()  # `--command`, `--port`, `--python` and `--apt`, with their values
+    flags: tuple[tuple[str, str], ...] = ()  # its options with their values; a private build argument has only its name
     fingerprint: str = ""  # of the image's sources, or its id in the engine
     # These are from its service in Compose. A worker of release 0.6.0 ignores them.
     stop_grace_s: int = 0  # it only raises the stop timeout
     stop_signal: str = ""  # a name or number, which replaces STOPSIGNAL
     has_init: bool = False
     shm_bytes: int = 0  # only for a warning: /dev/shm follows the memory limit
+
+
+def flag_words(flag: tuple[str, str]) -> tuple[str, ...]:
+    """One of `Container.flags`, as on the command line."""
+    try:
+        return (ARGUMENTS, *shlex.split(flag[1])) if flag[0] == ARGUMENTS else flag
+    except ValueError:  # an exported record may have been edited
+        return flag
+
+
+def subject_of(flag: tuple[str, str]) -> tuple[str, str]:
+    """What one of `Container.flags` sets. A flag replaces an earlier one with the same subject."""
+    name, value = flag
+    if name in ("--apt", "--build-arg"):
+        return name, value.partition("=")[0]
+    return "--command" if name == ARGUMENTS else name, ""
 
 
 def own_architecture() -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -13,16 +13,17 @@ from blake3 import blake3
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.ignore_file import IGNORE
-from idunno.models.known.credentials import is_credential
+from idunno.planner.builds.build_inputs import BuildInputs, build_inputs, check_inputs, input_warnings
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.here_documents import HERE_DOCUMENT, without_here_documents
 from idunno.planner.builds.own_build import OwnBuild, own_build
 from idunno.planner.builds.selection import Selection
 from idunno.planner.dockerfiles.writing import WrittenDockerfile, write_dockerfile
+from idunno.planner.projects.commands import on_its_image
 from idunno.planner.projects.folder import HIDDEN
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.programs import installed_lists
-from idunno.planner.starts.recipes import Recipe, of_dockerfile
+from idunno.planner.starts.recipes import Dockerfile, Recipe, of_all_stages, of_dockerfile
 from idunno.planner.starts.shell import lines_of
 
 LARGE_BYTES: Final = 50_000_000
@@ -45,11 +46,13 @@ class Build:
     context: BuildContext
     warnings: list[str]  # for the deployer only
     written: WrittenDockerfile | None = field(repr=False)  # None: the Dockerfile is the project's own
+    inputs: BuildInputs
 
     @property
     def recipe(self) -> Recipe:
         """What the Dockerfile says, without what its base adds."""
-        return of_dockerfile(self.project.dockerfile or "Dockerfile", self.text, self.project.service)
+        service = self.inputs.applied_to(Recipe("", "service"))
+        return of_dockerfile(self.project.dockerfile or "Dockerfile", self.text, service)
 
     def notes(self) -> Iterator[str]:
         project = self.project
@@ -68,7 +71,7 @@ class Build:
         _, *after = _COPIES_ALL.split("\n".join(lines_of(self.text)), maxsplit=1)
         if not after:
             return ""
-        if any(map(installed_lists, of_dockerfile("", after[0]).build_steps)):
+        if any(map(installed_lists, of_all_stages("", f"FROM scratch{after[0]}").build_steps)):
             return "its packages"
         return some_of([name for name, size in self.context.sizes().items() if size >= LARGE_BYTES])
 
@@ -84,10 +87,10 @@ class Build:
                 yield f"{name}/ is left out: if the build needs it, add `!{name}/` to {IGNORE}"
 
     def masked(self, output: str) -> str:
-        """The engine's output without the credentials of the user's package index."""
+        """The engine's output without private build arguments or an index's credentials."""
         for secret in self.written.hidden if self.written else ():
             output = output.replace(secret, "***")
-        return output
+        return self.inputs.masked(output)
 
     @property
     def service(self) -> Recipe:
@@ -97,7 +100,7 @@ class Build:
     def digest(self) -> str:
         """The same for the same sources, whatever their bases are now. Raises OSError."""
         service = self.project.service or Recipe("", "service")
-        choices = service.build_target, service.build_arguments, service.entrypoint, service.command
+        choices = self.inputs.target, self.inputs.arguments, service.entrypoint, service.command
         text = self.written.portable_text if self.written else self.text
         settings = self.service.run_settings.items()  # the context may lack their file
         return blake3(ascii((text, choices, self.context.digest(), *settings)).encode()).hexdigest(16)
@@ -107,11 +110,7 @@ class Build:
         dockerfile, context = scratch / "Dockerfile", scratch / "context"
         dockerfile.write_bytes(without_here_documents(self.text).encode())
         self.context.copy_to(context)
-        words = ["--file", str(dockerfile)]
-        if (service := self.project.service) is not None:
-            words += [f"--build-arg={name}={value}" for name, value in service.build_arguments.items()]
-            if service.build_target:
-                words.append(f"--target={service.build_target}")
+        words = ["--file", str(dockerfile), *self.inputs.flags(self.text)]
         if self.written is not None:
             for number, (name, value) in enumerate(self.written.secrets.items()):
                 secret = scratch / f"secret-{number}"
@@ -126,7 +125,19 @@ def plan_build(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> 
     if project.dockerfile:
         how = f"change that file, or name it in {IGNORE} to have idunno write one"
         refuse_writing_options(options, f"a project with its own {project.dockerfile}", how)
+    else:
+        refuse_build_inputs(options, "a project without a Dockerfile of its own")
+        if options.arguments:
+            raise InvalidArgument(
+                "a project without a Dockerfile has no entry point for the arguments after `--`: give its whole "
+                "command line with `--command`"
+            )
     text = project.folder.text(project.dockerfile) if project.dockerfile else ""
+    inputs = build_inputs(project.service, options)
+    dockerfile = Dockerfile(project.dockerfile, text, inputs.arguments)
+    check_inputs(inputs, dockerfile)
+    if project.service is not None and (options.target or options.build_args):
+        project = replace(project, service=on_its_image(project.folder, inputs.applied_to(project.service)))
     selection = Selection(project.folder, project.directory, project.dockerfile, text)
     context = selection.context
     for name in context.files():
@@ -134,17 +145,14 @@ def plan_build(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> 
             context.withhold(name, why)
     selection.empty_named_env_files()
     written = None if project.dockerfile else write_dockerfile(path, options, context.sizes())
-    warnings = [*selection.warnings(), *_exposed_arguments(project)]
-    return Build(project, written.text if written else text, context, warnings, written)
+    warnings = [*selection.warnings(), *input_warnings(inputs, dockerfile, options)]
+    return Build(project, written.text if written else text, context, warnings, written, inputs)
 
 
-def _exposed_arguments(project: OwnBuild) -> Iterator[str]:
-    arguments = project.service.build_arguments if project.service else {}
-    if names := [name for name, value in arguments.items() if value and is_credential(name, value)]:
-        yield (
-            f"the image's history can keep the build argument {some_of(names)}, which may hold credentials: build "
-            "it yourself with a secret mount, and deploy it as image:NAME"
-        )
+def refuse_build_inputs(options: ProjectOptions, what: str) -> None:
+    """Raises InvalidArgument for an option of the project's own Dockerfile."""
+    if options.target or options.build_args:
+        raise InvalidArgument(f"{'--target' if options.target else '--build-arg'} does not apply to {what}: omit it")
 
 
 def refuse_writing_options(options: ProjectOptions, what: str, how: str) -> None:

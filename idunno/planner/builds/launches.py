@@ -95,12 +95,13 @@ class ContainerStart:
             return ()
         if command := self._options.command:  # an image may have no shell
             return ("/bin/sh", "-c", command) if _NEEDS_SHELL.search(command) else tuple(shlex.split(command))
-        service = self._service
-        if service is None or not (service.entrypoint or service.command):
+        service, arguments = self._service or Recipe("", "service"), self._options.arguments
+        if not (service.entrypoint or service.command or arguments):
             return ()
-        words = (*service.entrypoint, *service.command)
+        words = service.entrypoint if arguments else (*service.entrypoint, *service.command)
         if not any(re.fullmatch(r"(.*/)?(ba)?sh", word) for word in words):  # a shell expands them itself
             words = tuple(expanded(word, self._options.env) for word in words)
+        words += arguments
         return words if service.entrypoint else (*(self._config.entrypoint or ()), *words)
 
     def _steps(self) -> list[Step]:

@@ -18,7 +18,7 @@ from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.folder import Folder, folder_at, joined, parents
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.starts.recipes import Recipe, of_dockerfile
+from idunno.planner.starts.recipes import Recipe, of_all_stages
 from idunno.planner.starts.services import recipes_in as services_in
 
 SHOWN_MAX: Final = 8
@@ -43,7 +43,7 @@ class OwnBuild:
         if not self.dockerfile or self.service is not None:
             return ""
         path = self.folder.root / self.dockerfile
-        recipe = of_dockerfile(self.dockerfile, self.folder.text(self.dockerfile))
+        recipe = of_all_stages(self.dockerfile, self.folder.text(self.dockerfile))
         here, above = (_fit(place, recipe)[0] for place in (self.folder.root / self.directory, _project_of(path)))
         return str(path) if above > here else ""
 
@@ -133,7 +133,7 @@ def _with_arguments(service: Recipe) -> tuple[Recipe, list[str]]:
 
 
 def _likely_context(folder: Folder, dockerfile: str) -> str:
-    recipe = of_dockerfile(dockerfile, folder.text(dockerfile))
+    recipe = of_all_stages(dockerfile, folder.text(dockerfile))
     return max(parents(dockerfile), key=lambda name: _fit(folder.root / name, recipe))
 
 
@@ -158,7 +158,7 @@ def _project_of(dockerfile: Path) -> Path:
         for file in filter(Path.is_file, place.glob("*compose*.y*ml")):
             if any(one.dockerfile == name for one in services_in(file.name, file.read_text(errors="replace"))):
                 return place
-    recipe = of_dockerfile(dockerfile.name, dockerfile.read_text(errors="replace"))
+    recipe = of_all_stages(dockerfile.name, dockerfile.read_text(errors="replace"))
     return max(places, key=lambda place: _fit(place, recipe))
 
 

@@ -9,19 +9,21 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_no_login
 from idunno.models import model_toml
 from idunno.models.findings import Refusal
 from idunno.models.kinds.files import toml_files
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
-from idunno.planner.builds.build import Build, WhyPrivate, plan_build, refuse_writing_options
+from idunno.planner.builds.build import Build, WhyPrivate, plan_build, refuse_build_inputs, refuse_writing_options
 from idunno.planner.builds.places import EXPORTED_IMAGE, IMAGE, archive_in, is_dockerfile, is_export, is_image
 from idunno.planner.builds.suggestions import for_container
 from idunno.planner.projects.saved_models import unserved_script
 from idunno.planner.runs.options import ProjectOptions
 
 COMMAND_CHARS_MAX: Final = 8000
+BUILD_ARGS_CHARS_MAX: Final = 32_000
 _REFERENCE: Final = re.compile(
     r"([A-Za-z0-9][A-Za-z0-9.-]*(:\d+)?/)?[a-z0-9][a-z0-9._/-]{0,255}(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64})?",
     re.ASCII,
@@ -43,9 +45,12 @@ class ContainerPlan:
 def plan_container(path: str | Path, options: ProjectOptions, why_private: WhyPrivate) -> ContainerPlan:
     """Raises InvalidArgument, OSError."""
     _check_options(options)
+    _check_arguments(options)
+    _check_build_inputs(options)
     plan = _of_image(str(path), options) if is_image(path) else _of_path(Path(path), options, why_private)
     if plan.build is None:
         refuse_writing_options(options, "an image that is already built", "omit it")
+        refuse_build_inputs(options, "an image that is already built")
     for file in plan.files:
         if file.path is not None and (why := why_private(file.name, file.path)):
             raise InvalidArgument(
@@ -68,6 +73,41 @@ def _check_options(options: ProjectOptions) -> None:
         shlex.split(command)
     except ValueError as error:
         raise InvalidArgument(f"--command cannot be read ({error}): write it as for a shell") from None
+
+
+def _check_arguments(options: ProjectOptions) -> None:
+    arguments = options.arguments
+    if not all(map(_is_text, arguments)) or len(" ".join(arguments)) > COMMAND_CHARS_MAX:
+        raise InvalidArgument(f"the arguments after `--` must be text, of at most {COMMAND_CHARS_MAX:,} characters")
+    check_no_login("an argument", *arguments)
+    if options.command and arguments:
+        raise InvalidArgument(
+            "--command replaces the entry point, which the arguments after `--` are for: add them to that line, or omit it"
+        )
+    if options.command.lstrip().startswith("-"):
+        meant = replace(options, command="", arguments=tuple(shlex.split(options.command)))
+        raise InvalidArgument(
+            "--command replaces the image's ENTRYPOINT, so it must begin with a program: to keep that, give its "
+            f"arguments after `--`\n\n{meant.deploy_command()}"
+        )
+
+
+def _check_build_inputs(options: ProjectOptions) -> None:
+    """It quotes no invalid name, which may be a misplaced value."""
+    if not _is_text(options.target):
+        raise InvalidArgument("--target is not text: give the name of a stage")
+    for name, value in options.build_args.items():
+        if not (isinstance(name, str) and re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,127}", name)):
+            raise InvalidArgument("a build argument has no valid name: write NAME=VALUE, or only NAME")
+        if value is not None and not _is_text(value):
+            raise InvalidArgument(f"the build argument {name} is not text: give a string")
+        check_no_login("a build argument", name, value or "")
+    if sum(len(name) + len(value or "") for name, value in options.build_args.items()) > BUILD_ARGS_CHARS_MAX:
+        raise InvalidArgument(f"the build arguments have over {BUILD_ARGS_CHARS_MAX:,} characters: copy a file instead")
+
+
+def _is_text(word: object) -> bool:
+    return isinstance(word, str) and not re.search(r"[\0\ud800-\udfff]", word)
 
 
 def _of_image(source: str, options: ProjectOptions) -> ContainerPlan:

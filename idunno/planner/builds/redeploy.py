@@ -13,12 +13,12 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import Entry, GivenOptions
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.own_build import OwnBuild, own_build
-from idunno.planner.builds.places import implies_container
+from idunno.planner.builds.places import implies_container, is_image
 from idunno.planner.builds.suggestions import is_started
 from idunno.planner.projects import apps
 from idunno.planner.projects.find import root_of
 from idunno.planner.projects.folder import Folder, folder_at
-from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.runs.options import ProjectOptions, recorded_options
 
 
 def kept_options(options: ProjectOptions, old: Entry, files: Collection[str], *, in_container: bool) -> ProjectOptions:
@@ -33,13 +33,17 @@ def kept_options(options: ProjectOptions, old: Entry, files: Collection[str], *,
 
 
 def with_foreign_code(given: ProjectOptions, kept: ProjectOptions, *, is_from_peer: bool) -> ProjectOptions:
-    """`kept`, marked if it has another user's command or factory arguments. Those are code, so they
+    """`kept`, marked if it has another user's command or any arguments. Those are code, so they
     must not get the deployer's rights, secrets, ports or machine unseen. Raises InvalidArgument."""
-    if kept.command == given.command and (kept.web == given.web or "(" not in kept.web.removesuffix("()")):
+    keeps_command = (kept.command, kept.arguments) != (given.command, given.arguments)
+    keeps_factory = kept.web != given.web and "(" in kept.web.removesuffix("()")
+    keeps_build_args = kept.build_args != given.build_args
+    if not (keeps_command or keeps_factory or keeps_build_args):
         return kept
-    if not is_from_peer or given.access or given.env_file or given.fetches:
+    runs_here = given.fetches or keeps_build_args
+    if not is_from_peer or given.access or given.env_file or runs_here:
         raise InvalidArgument(
-            f"another user may have chosen how {kept.model} starts, which would run with your rights: add "
+            f"another user may have chosen how {kept.model} starts or is built, which would run with your rights: add "
             f"`--reset-options`, or if you agree, give it yourself\n\n{kept.deploy_command()}"
         )
     return replace(kept, has_foreign_code=True)
@@ -105,30 +109,32 @@ def _unrecorded_web(folder: Folder, every: list[apps.App], old: Entry, files: Co
 
 def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
     given = old.given or GivenOptions()
-    flags = old.launch.container.flags if old.launch.container else ()
-    values = dict(flags)
-    options = replace(
-        options,
-        route=options.route or old.launch.route,
-        command=options.command or ("" if options.web else values.get("--command", "")),
-        port=options.port or (old.launch.container.port if old.launch.container else 0),
-    )
+    recorded = recorded_options(old.launch.container)
+    options = replace(options, route=options.route or old.launch.route, port=options.port or recorded.port)
+    if not (options.command or options.arguments or options.web):
+        options = replace(options, command=recorded.command, arguments=recorded.arguments)
     if not os.path.isdir(options.path):
-        return options
+        return options if is_image(options.path) else _with_build_inputs(options, recorded)
     options = replace(options, container=True)
     if given.dockerfile:
         dockerfile = _kept_file(options, options.folder, given.dockerfile, "deploy a Dockerfile by its path")
-        return replace(options, path=str(dockerfile))
+        return replace(_with_build_inputs(options, recorded), path=str(dockerfile))
     if (build := own_build(options.folder, options)).dockerfile:  # it replaces the other options
-        if old.launch.container and given.web and not (options.web or options.command):
+        if old.launch.container and given.web and not (options.web or options.command or options.arguments):
             _check_starts_app(build, replace(options, web=given.web))
-        return options
+        return _with_build_inputs(options, recorded)
     return replace(
         _with_packages(options, given, options.folder),
         web=options.web or ("" if options.command else given.web),
-        python=options.python or values.get("--python", ""),
-        apt=options.apt or tuple(value for flag, value in flags if flag == "--apt"),
+        python=options.python or recorded.python,
+        apt=options.apt or recorded.apt,
     )
+
+
+def _with_build_inputs(options: ProjectOptions, recorded: ProjectOptions) -> ProjectOptions:
+    """Private arguments are dropped: only the deployer may name their own variables."""
+    build_args = {**recorded.public_build_args, **options.build_args}
+    return replace(options, target=options.target or recorded.target, build_args=build_args)
 
 
 def _check_starts_app(build: OwnBuild, options: ProjectOptions) -> None:

@@ -21,7 +21,7 @@ from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.dockerignore import DockerIgnore
 from idunno.planner.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined
 from idunno.planner.projects.sending import CREDENTIALS, has_password, is_credential_file
-from idunno.planner.starts.recipes import of_dockerfile
+from idunno.planner.starts.recipes import of_all_stages
 from idunno.planner.starts.shell import lines_of
 
 ENV_FILE: Final = re.compile(r"(.*/)?(\.(flask)?env([._-][^/]*)?|[^/]*\.env)")
@@ -216,7 +216,7 @@ def _words(text: str) -> set[str]:
 
 def _copied_names(dockerfile: str) -> set[str]:
     """The paths that a Dockerfile copies or mounts from its context."""
-    copied = [origin for origin, _ in of_dockerfile("", dockerfile).copies]
+    copied = [origin for origin, _ in of_all_stages("", dockerfile).copies]
     mounted = re.findall(r"--mount=\S*?\b(?:source|src)=([^,\s]+)", dockerfile)
     return {joined(name.lstrip("/")) for name in (*copied, *mounted)}
 

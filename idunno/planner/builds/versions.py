@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding
-from idunno.models.hosted.containers import CONTAINERS_SINCE, Container, own_architecture
+from idunno.models.hosted.containers import ARGUMENTS, CONTAINERS_SINCE, Container, own_architecture, subject_of
 from idunno.models.hosted.web import WEB
 from idunno.models.images.archive import SavedImage
 from idunno.models.kinds import FoundModel
@@ -59,13 +59,18 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     workers, differences = start.workers(), start.differences(_supplied(plan))
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says
         container = replace(container, port=container.port or old.container.port)
-        if not options.command:
+        if not (options.command or options.arguments):
             container = replace(container, command=old.container.command, framework=old.container.framework)
             stored = old.start or Start()
             workers, differences = old.workers, stored_findings(stored.differences, stored.findings)
     if image is not None and not (start.command or container.command):
         raise InvalidArgument(
             "the image has no CMD or ENTRYPOINT: add `--command`, with the line that starts its server"
+        )
+    if image is not None and options.arguments and start.command[0].startswith("-"):
+        raise InvalidArgument(
+            "the image has no ENTRYPOINT, so the arguments after `--` replace its whole command "
+            f"(`{redacted(shlex.join(config.cmd or ()))}`): begin them with the program"
         )
 
     launch = Launch(
@@ -93,9 +98,9 @@ def recorded_flags(plan: ContainerPlan) -> tuple[tuple[str, str], ...]:
     """As in Container. An exported version keeps those that are not given again."""
     given = plan.options.container_flags()
     old = plan.exported.container if plan.exported else None
-    names = {flag for flag, _ in given}
-    kept = [one for one in old.flags if one[0] not in names] if old else []
-    return (*kept, *given)
+    replaced = set(map(subject_of, given))
+    kept = [one for one in old.flags if subject_of(one) not in replaced] if old else []
+    return tuple(sorted([*kept, *given], key=lambda flag: flag[0] == ARGUMENTS))
 
 
 def _tcp_port(text: str) -> int:
@@ -118,8 +123,18 @@ def _warnings(plan: ContainerPlan, container: Container, env_file: Path | None) 
     command = plan.options.command or " ".join(container.command)
     if redacted(command).count("***") > len(re.findall(r"\$\{?\w", command)):  # a variable is no value
         yield "every user can read the container's command, which may hold credentials: use `--secret`"
+    if _ignores_arguments(container.command, len(plan.options.arguments)):
+        yield "the entry point is a line for a shell, which ignores the arguments after `--`: use `--command` instead"
     if plan.build is not None:
         yield from plan.build.warnings
+
+
+def _ignores_arguments(command: tuple[str, ...], count: int) -> bool:
+    """Whether its last `count` words follow an ENTRYPOINT in shell form that does not read them."""
+    match command[:-count]:
+        case ("sh" | "/bin/sh" | "/bin/bash", "-c", line):
+            return not re.search(r"\$\{?[@*0-9]", line)
+    return False
 
 
 def _unused_env_file(build: Build, options: ProjectOptions) -> Path | None:

@@ -84,7 +84,7 @@ def recipes_in(folder: Folder) -> list[Recipe]:
         elif _DOCKERFILE.fullmatch(base):
             declared.append(recipes.of_dockerfile(name, folder.text(name)))
         elif _SERVICES.fullmatch(base):
-            declared += [_on_its_image(folder, one) for one in services.recipes_in(name, folder.text(name))]
+            declared += [on_its_image(folder, one) for one in services.recipes_in(name, folder.text(name))]
         elif _START_SCRIPT.fullmatch(base):
             scripts.append(Recipe(name, "script", (base,)))
     return declared + scripts
@@ -124,17 +124,19 @@ def steps_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> list[Ste
     return list(shell.steps(recipe.source, recipe.entrypoint + recipe.command))
 
 
-def _on_its_image(folder: Folder, service: Recipe) -> Recipe:
+def on_its_image(folder: Folder, service: Recipe) -> Recipe:
     """A service with what it takes from its Dockerfile to find its command and files."""
     if service.dockerfile not in folder.files:
         return service
     image = recipes.of_dockerfile(service.dockerfile, folder.text(service.dockerfile), service)
+    own = service.declared or service
     return replace(
         service,
-        command=service.command or (() if service.entrypoint else image.command),
-        entrypoint=service.entrypoint or image.entrypoint,
-        env=image.env | service.env,
-        workdir=image.workdir if service.workdir == "/" else service.workdir,
+        declared=own,
+        command=own.command or (() if own.entrypoint else image.command),
+        entrypoint=own.entrypoint or image.entrypoint,
+        env=image.env | own.env,
+        workdir=image.workdir if own.workdir == "/" else own.workdir,
         copies=image.copies,
         base=image.base if service.build_arguments else service.base,
     )

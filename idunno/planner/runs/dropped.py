@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from idunno.base.text import some_of
-from idunno.models.hosted.containers import Container
+from idunno.models.hosted.containers import ARGUMENTS, Container, flag_words, subject_of
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS
@@ -54,15 +54,10 @@ def dropped_flags(old: RunSpec, new: RunSpec, env_file: str, deployer: str = "")
 
 
 def _of_container(old: Container | None, new: Container | None) -> list[Dropped]:
-    """Another value replaces a flag, except for `--apt`, whose values add up."""
     if old is None or new is None:
         return []
-    replaced = {flag for flag, _ in new.flags} - {"--apt"}
-    return [
-        Dropped(f"{flag} {_quoted(value)}", flag, value, is_setting=False)
-        for flag, value in old.flags
-        if flag not in replaced and (flag, value) not in new.flags
-    ]
+    replaced = set(map(subject_of, new.flags))
+    return [Dropped(_as_typed(*one), *one, is_setting=False) for one in old.flags if subject_of(one) not in replaced]
 
 
 def dropped_counts(old: WorkerCounts, new: WorkerCounts, of_name: WorkerCounts) -> list[Dropped]:
@@ -97,7 +92,12 @@ def _cluster_option() -> Sequence[str]:
 
 
 def _as_words(dropped: Iterable[Dropped]) -> str:
-    return " ".join(dict.fromkeys(f"{one.flag} {_quoted(one.value)}" for one in dropped))
+    in_order = sorted(dropped, key=lambda one: one.flag == ARGUMENTS)
+    return " ".join(dict.fromkeys(_as_typed(one.flag, one.value) for one in in_order))
+
+
+def _as_typed(flag: str, value: str) -> str:
+    return " ".join(map(_quoted, flag_words((flag, value))))
 
 
 def _quoted(value: str) -> str:

@@ -14,8 +14,10 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Offer
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.containers import ARGUMENTS, Container, flag_words
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.kinds.repositories import Choices
+from idunno.models.known.credentials import is_credential
 
 COUNT_FLAGS: Final = ("--workers", "--min-workers", "--max-workers")
 OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
@@ -29,6 +31,23 @@ def as_names(given: Sequence[str]) -> tuple[str, ...]:
 
 def as_path(given: str | os.PathLike[str] | None) -> Path | None:
     return Path(given) if given else None
+
+
+def as_build_args(given: Mapping[str, str | None] | Sequence[str] | None) -> dict[str, str | None]:
+    """Build arguments from a mapping, or from words NAME[=VALUE], of which the last wins."""
+    if isinstance(given, Mapping):
+        return dict(given)
+    parts = (word.partition("=") for word in as_names(given or ()))
+    return {name: value if has_value else None for name, has_value, value in parts}
+
+
+def arguments_last(flags: Sequence[tuple[str, ...]]) -> list[tuple[str, ...]]:
+    return sorted(flags, key=lambda flag: flag[:1] == (ARGUMENTS,))
+
+
+def flag_name(flag: str) -> str:
+    """What a sentence calls it."""
+    return "an argument after `--`" if flag == ARGUMENTS else flag
 
 
 def number_flags(counts: WorkerCounts, batch_size: int, weight: float) -> dict[str, float]:
@@ -75,6 +94,11 @@ class ProjectOptions:
     python: str = ""
     apt: tuple[str, ...] = ()
     """These two are for a Dockerfile that idunno writes."""
+    target: str = ""
+    build_args: Mapping[str, str | None] = field(default_factory=dict, repr=False)
+    """These two are for the project's own Dockerfile. None: the value is the environment's."""
+    arguments: tuple[str, ...] = ()
+    """For the image's entry point, in place of its CMD."""
     fetch: bool | None = None
     """Whether its downloads are fetched again, or dropped. None: it keeps the serving version's."""
     warm: tuple[str, ...] = ()
@@ -84,7 +108,7 @@ class ProjectOptions:
     reset: bool = False
     """Whether it keeps none of these options from the serving version."""
     has_foreign_code: bool = False
-    """Its `command` or `web` is kept from another user."""
+    """Its `command`, `arguments` or `web` is kept from another user."""
     prefers_app: bool = False
     """An app serves now, so one wins over the model file beside it."""
     model: str = "NAME"
@@ -111,6 +135,12 @@ class ProjectOptions:
     def fetches(self) -> bool:
         return bool(self.fetch or self.warm)
 
+    @property
+    def public_build_args(self) -> dict[str, str]:
+        """Those whose values may be printed and recorded."""
+        literal = {name: value for name, value in self.build_args.items() if value is not None}
+        return {name: value for name, value in literal.items() if not (value and is_credential(name, value))}
+
     def flags(self) -> list[tuple[str, ...]]:
         """The given options, as on the command line."""
         single = {
@@ -127,16 +157,22 @@ class ProjectOptions:
             flags.append(("--relax",))
         if self.container:
             flags.append(("--container",))
-        flags += self.container_flags()
+        flags += map(flag_words, self.container_flags())
         if self.fetch:
             flags.append(("--fetch",))
-        return [*flags, *(("--warm", request) for request in self.warm)]
+        return arguments_last([*flags, *(("--warm", request) for request in self.warm)])
 
     def container_flags(self) -> list[tuple[str, str]]:
-        """The given options that need a container."""
-        single = {"--command": self.command, "--port": self.port, "--python": self.python}
+        """The given options that need a container, as in Container."""
+        single = {"--command": self.command, "--port": self.port, "--python": self.python, "--target": self.target}
         flags = [(flag, str(value)) for flag, value in single.items() if value]
-        return [*flags, *(("--apt", name) for name in self.apt)]
+        flags += [("--apt", name) for name in self.apt]
+        public = self.public_build_args
+        for name in sorted(self.build_args):
+            flags.append(("--build-arg", f"{name}={public[name]}" if name in public else name))
+        if self.arguments:
+            flags.append((ARGUMENTS, shlex.join(self.arguments)))
+        return flags
 
     def with_serving_flags(self) -> ProjectOptions:
         """With the serving version's variables, secrets and ports that nothing else supplies."""
@@ -166,7 +202,8 @@ class ProjectOptions:
             flags.append(("--no-container",))
         if self.fetch is False:
             flags.append(("--no-fetch",))
-        return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *(word for one in flags for word in one)])
+        words = [word for flag in arguments_last(flags) for word in flag]
+        return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *words])
 
     def offer(self) -> Offer:
         """This deploy, for a finding to offer."""
@@ -189,4 +226,20 @@ class ProjectOptions:
     def refuse_for(self, what: str) -> None:
         """Raises InvalidArgument if any option is given."""
         if flags := self.flags():
-            raise InvalidArgument(f"{flags[0][0]} does not apply to {what}: omit it")
+            raise InvalidArgument(f"{flag_name(flags[0][0])} does not apply to {what}: omit it")
+
+
+def recorded_options(container: Container | None) -> ProjectOptions:
+    """The options that a stored container was deployed with."""
+    if container is None:
+        return ProjectOptions()
+    single = dict(container.flags)
+    return ProjectOptions(
+        command=single.get("--command", ""),
+        port=container.port,
+        python=single.get("--python", ""),
+        apt=tuple(value for flag, value in container.flags if flag == "--apt"),
+        target=single.get("--target", ""),
+        build_args=as_build_args([value for flag, value in container.flags if flag == "--build-arg"]),
+        arguments=flag_words((ARGUMENTS, single.get(ARGUMENTS, "")))[1:],
+    )

@@ -5,14 +5,20 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
-from collections.abc import Iterator
-from dataclasses import dataclass, field
-from typing import Literal
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, Literal
 
 import msgspec
 
 from idunno.models.hosted.variables import expanded
 from idunno.planner.starts.shell import Words, assignments, commands_of, lines_of, words_of
+
+_OTHER_STAGE: Final = re.compile(r"(?:--|[=,])from=([^\s,]+)")
+_PLATFORM_ARGUMENT: Final = re.compile(r"(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)")
+"""The engine sets these."""
+_INCOMPLETE_IMAGE: Final = re.compile(r"(^|[/:@])($|[-./:@])|[-_.][/:@]|^[^:]*[-_.]$")
+"""A name or tag that is empty, or that a separator makes invalid."""
 
 
 @dataclass(slots=True)
@@ -45,6 +51,8 @@ class Recipe:
     """The other processes and services that it is declared with."""
     run_settings: dict[str, str] = field(default_factory=dict)
     """The keys for RunSettings, with their values as written."""
+    declared: Recipe | None = field(default=None, repr=False, compare=False)
+    """A service without what it takes from its Dockerfile, which differs for another target."""
     error: str = ""
     """Why the file cannot be read."""
 
@@ -65,21 +73,78 @@ def of_procfile(source: str, text: str) -> Recipe:
 
 
 def of_dockerfile(source: str, text: str, service: Recipe | None = None) -> Recipe:
-    """As `service` builds it. Earlier stages count, since the last one copies what they build."""
-    recipe, arguments, stages = Recipe(source, "image"), dict[str, str](), dict[str, str]()
-    service = service or recipe
-    for line in _without_documents(lines_of(text)):
-        instruction, _, rest = line.expandtabs().partition(" ")
-        rest = re.sub(r"^\s*(--\S+\s+)*", "", rest)
-        exec_form = _exec_form(rest)
-        words = [expanded(word, arguments | recipe.env) for word in exec_form or words_of(rest)]
+    """The image that `service` builds, with the copies and steps of the stages that it needs."""
+    service = service or Recipe("", "service")
+    return _united(Dockerfile(source, text, service.build_arguments).needed_for(service.build_target))
+
+
+def of_all_stages(source: str, text: str) -> Recipe:
+    """The last stage, with the copies and steps of all: a build context must suit any target."""
+    return _united(Dockerfile(source, text, {}).stages)
+
+
+def _united(stages: Sequence[Stage]) -> Recipe:
+    copies = [copy for stage in stages for copy in stage.recipe.copies]
+    steps = [step for stage in stages for step in stage.recipe.build_steps]
+    return replace(stages[-1].recipe, copies=copies, build_steps=steps)
+
+
+@dataclass(slots=True, eq=False)
+class Stage:
+    """A FROM and its instructions."""
+
+    recipe: Recipe  # with only its own copies and steps
+    name: str = ""
+    arguments: dict[str, str] = field(default_factory=dict)  # those in its scope that have a value
+    sources: list[str] = field(default_factory=list)  # the stages and images that it takes files from
+    lacks: list[str] = field(default_factory=list)  # the unset arguments without which FROM names no image
+    has_own_command: bool = False
+
+
+class Dockerfile:
+    """The stages of a Dockerfile, with the build arguments `given`."""
+
+    def __init__(self, source: str, text: str, given: Mapping[str, str]) -> None:
+        self.source, self._given = source, given
+        self.stages: list[Stage] = []
+        self.declared: set[str] = set()  # the names of all ARGs
+        self._preamble = Stage(Recipe(source, "image"))  # what precedes the first FROM
+        self._globals: set[str] = set()  # the names of its ARGs
+        for line in _without_documents(lines_of(text)):
+            self._read(line, self.stages[-1] if self.stages else self._preamble)
+        self.stages = self.stages or [self._preamble]
+
+    def stage(self, name: str) -> Stage | None:
+        """The one with this name, in any case, or with this number."""
+        for number, stage in reversed(list(enumerate(self.stages))):
+            if name and name.lower() in (stage.name.lower(), str(number)):
+                return stage
+        return None
+
+    def needed_for(self, target: str) -> list[Stage]:
+        """The stages that build `target`, or else the last stage. They end with that one."""
+        last = self.stage(target) or self.stages[-1]
+        needed, names = [last], {name.lower() for name in last.sources}
+        for number in reversed(range(self.stages.index(last))):
+            stage = self.stages[number]
+            if stage.name.lower() in names or str(number) in names:
+                needed.append(stage)
+                names.update(name.lower() for name in stage.sources)
+        return needed[::-1]
+
+    def _read(self, line: str, stage: Stage) -> None:
+        instruction, _, with_flags = line.expandtabs().partition(" ")
+        rest = re.sub(r"^\s*(--\S+\s+)*", "", with_flags)
+        recipe, exec_form = stage.recipe, _exec_form(rest)
+        variables = self._preamble.arguments | stage.arguments | recipe.env
+        words = [expanded(word, variables) for word in exec_form or words_of(rest)]
+        for other in _OTHER_STAGE.findall(with_flags.removesuffix(rest)):
+            stage.sources += self._candidates(expanded(other.strip("\"'"), variables))
         match instruction.upper(), words:
-            case "FROM", _ if service.build_target in stages:
-                break
-            case "FROM", [image, *_]:
-                recipe.base = stages[words[-1]] = stages.get(image, image)
+            case "FROM", [_, *_]:
+                self.stages.append(self._begin(*words_of(rest)))
             case "ARG", _:
-                arguments |= assignments(words) | service.build_arguments
+                self._declare(words, stage)
             case "WORKDIR", [path]:
                 recipe.workdir = _inside(recipe, path)
             case "COPY" | "ADD", [*origins, target] if "--from" not in line:
@@ -96,9 +161,44 @@ def of_dockerfile(source: str, text: str, service: Recipe | None = None) -> Reci
                 recipe.volumes += words
             case "ENTRYPOINT", _:
                 recipe.entrypoint = in_shell(rest) if exec_form is None else exec_form
+                if not stage.has_own_command:
+                    recipe.command = ()
             case "CMD", _:
                 recipe.command = in_shell(rest) if exec_form is None else exec_form
-    return recipe
+                stage.has_own_command = True
+
+    def _declare(self, words: Sequence[str], stage: Stage) -> None:
+        names = {word.partition("=")[0] for word in words}
+        stage.arguments |= assignments(words) | {name: self._given[name] for name in names if name in self._given}
+        self.declared |= names
+        if stage is self._preamble:
+            self._globals |= names
+
+    def _begin(self, written: str, *alias: str) -> Stage:
+        image = expanded(written, self._preamble.arguments)
+        stage = Stage(Recipe(self.source, "image", base=image), name=alias[-1] if alias else "")
+        stage.sources, stage.lacks = self._candidates(image), self._lacking(written)
+        if (parent := self.stage(image)) is not None:
+            old = parent.recipe
+            stage.recipe = replace(old, env=dict(old.env), volumes=list(old.volumes), copies=[], build_steps=[])
+            stage.arguments = dict(parent.arguments)
+        return stage
+
+    def _candidates(self, name: str) -> list[str]:
+        """The names that it may stand for: one such as base-$TARGETARCH is known only in part."""
+        prefix, has_variable, _ = name.partition("$")
+        if not has_variable:
+            return [name]
+        return [stage.name for stage in self.stages if stage.name.lower().startswith(prefix.lower())]
+
+    def _lacking(self, written: str) -> list[str]:
+        """As in Stage. An unset argument is empty, which does no harm in ${REGISTRY}python."""
+        image = expanded(written, self._preamble.arguments)
+        names = dict.fromkeys(re.findall(r"\$\{?(\w+)", image))
+        unset = [name for name in names if name in self._globals and not _PLATFORM_ARGUMENT.fullmatch(name)]
+        image = expanded(image, dict.fromkeys(unset, ""))
+        is_invalid = "${" not in image and _INCOMPLETE_IMAGE.search(image) and self.stage(image) is None
+        return unset if is_invalid else []
 
 
 def _without_documents(lines: list[str]) -> Iterator[str]:

@@ -168,3 +168,22 @@ def test_a_redeploy_keeps_its_dockerfile_and_tells_the_rest_before_the_build(cli
     assert "--env A=1" in warning
     assert "building" in build
     assert call() == "two"
+
+
+def test_a_target_and_arguments_of_both_kinds_are_applied_kept_and_declared(client, call, project, monkeypatch):
+    stages = "FROM busybox AS Live\nARG WORD TOKEN\nRUN mkdir /www && echo -n $WORD $TOKEN | tee /www/index.html\n"
+    write_files(project, {"Dockerfile": stages + 'ENTRYPOINT ["httpd", "-f"]\nFROM busybox\nRUN false'})
+    monkeypatch.setenv("TOKEN", "hunter2")
+    told, arguments = [], ["-p", "8080", "-h", "/www"]
+    build_args = {"WORD": "one", "TOKEN": None}
+    client.deploy(
+        "built", project, container=True, target="live", build_args=build_args, arguments=arguments, told=told.append
+    )
+    assert call() == "one hunter2"
+    assert "hunter2" not in str(told)
+
+    entry = f'path = "site"\ntarget = "live"\nbuild_args = ["TOKEN", "WORD=one"]\narguments = {arguments}'
+    assert not client.apply(write_files(project.parent, {"cluster.toml": f"[models.built]\n{entry}"}) / "cluster.toml")
+    client.deploy("built", project, told=told.append)
+    assert call() == "one"
+    assert "`--build-arg TOKEN`" in str(told)

@@ -44,8 +44,11 @@ def test_every_command_has_the_common_options_and_a_help_with_an_example(
     text = idunno.ok(*path, "--help").out
     for option in ("--json", "--cluster WHERE", "--timeout SECONDS"):
         assert option in text
-    assert f"Example:\n    {command.example}" in text.replace("Example:\n      ", "Example:\n    ")
-    assert command.example.startswith(" ".join(["idunno", *path[:1]]))
+    assert command.examples
+    for example in command.examples:
+        assert f"    {example}" in text.rpartition("Example")[2]
+        assert example.startswith(" ".join(["idunno", *path[:1]]))
+    assert {flag for flags in command.headings.values() for flag in flags} <= {one.opts[0] for one in command.params}
 
 
 def test_all_commands_of_this_version_are_there() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,8 +16,8 @@ from idunno.client.containers.processes import run_command
 from idunno.client.containers.progress import REMINDER_S, Progress
 from idunno.client.containers.scratch import remove_abandoned, scratch_folder
 from idunno.client.deploy.waiting import explain_failure
+from idunno.models.images.config import RunConfig
 from idunno.models.kinds import FoundModel
-from idunno.models.timeouts import how_to_raise
 from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
 
@@ -96,11 +97,11 @@ def test_only_the_folders_of_killed_deploys_are_removed(tmp_path, monkeypatch):
     assert os.listdir(tmp_path) == ["idunno-image-mine"]
 
 
-@pytest.mark.parametrize(("path", "way"), [("image:a/b:1", "`FROM a/b:1`"), ("image:./a.tar", "a.toml")])
-def test_a_slow_image_is_told_where_its_timeout_goes(path, way):
-    error = ModelFailed(how_to_raise("load_timeout"))
-    explain_failure(error, FoundModel("web", []), ProjectOptions(path=path))
-    assert way in str(error)
+@pytest.mark.parametrize(("command", "is_told"), [("start --fast", True), ("serve --fast", False), ("", False)])
+def test_a_failure_names_the_entry_point_that_a_command_has_replaced(command, is_told):
+    error, image = ModelFailed("it has exited"), Mock(config=RunConfig(entrypoint=["serve"]))
+    explain_failure(error, FoundModel("web", [], image=image), ProjectOptions(path="image:a", command=command))
+    assert (f"`-- {command}`" in str(error)) == is_told
 
 
 @pytest.mark.real_time
