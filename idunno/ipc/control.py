@@ -25,6 +25,7 @@ from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.jobs.pipeline import Pipeline
 from idunno.models.hosted.devices import DeviceUse, Gpu
 from idunno.models.signature import Signature
+from idunno.models.timeouts import NO_TIMEOUTS, TimeoutSettings
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest frames carry a signature with all its labels."""
@@ -77,6 +78,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     model: str = "NAME"  # these three are as in link_advice.Caller
     keyless_ports: tuple[int, ...] = ()
     likely_target: str = ""
+    timeouts: TimeoutSettings = NO_TIMEOUTS
 
     @property
     def may_write(self) -> bool:

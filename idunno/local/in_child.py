@@ -24,7 +24,7 @@ from idunno.ipc.spawn import HASH_SEED, VARIABLES, ending
 from idunno.local.messages import Failed, Load, Loaded, Message, Run, RunResult, Working, receive, send
 from idunno.models import model_toml
 from idunno.models.signature import Signature
-from idunno.models.timeouts import how_to_raise
+from idunno.models.timeouts import TIMEOUT_MAX_S
 
 EXIT_S: Final = 5.0
 """For a process that has closed its connection, or was killed."""
@@ -102,7 +102,8 @@ class _Child:
                 response, _ = receive(self._connection)
         except TimeoutError:
             self.end()
-            raise DeadlineExceeded(f"the model took more than {timeout_s:g} s: {how_to_raise(setting)}") from None
+            how = f"set {setting} = SECONDS in the model's model.toml to allow up to {TIMEOUT_MAX_S:g} s"
+            raise DeadlineExceeded(f"the model took more than {timeout_s:g} s: {how}") from None
         except (EOFError, OSError):
             with suppress(subprocess.TimeoutExpired):  # then it is killed
                 self._process.wait(EXIT_S)

@@ -18,7 +18,7 @@ from idunno.base.errors import DecodeError
 from idunno.base.structs import AsDataclass
 from idunno.models.batching import BatchPolicy, Reason, from_stored, to_stored
 from idunno.models.findings import Finding
-from idunno.models.timeouts import CALL_S
+from idunno.models.timeouts import CALL_S, TimeoutSettings
 
 SIGNATURES: Final = ".idunno/contracts/"
 RULES: Final = "2"
@@ -273,6 +273,12 @@ def _is_outdated(signature: Signature) -> bool:
 def batching_reason(signature: Signature) -> str:
     """`why`, for users."""
     return signature.batching.explanation
+
+
+def with_timeouts(signature: Signature, settings: TimeoutSettings) -> Signature:
+    """With the timeouts that apply now. It must not be stored, since settings change."""
+    call_s, load_s = settings.call_s or signature.timeout_s, settings.load_s or signature.load_timeout_s
+    return replace(signature, timeout_s=call_s, load_timeout_s=load_s)
 
 
 def call_timeout_s(signature: Signature | None) -> float:

@@ -98,6 +98,7 @@ from idunno.runner.health.self_test import self_test
 from idunno.runner.health.streaks import Streaks
 from idunno.runner.hints.board import BOARD
 from idunno.runner.hints.loads import watch_loads
+from idunno.runner.interface import timeouts
 from idunno.runner.interface.model import CallContext, Observer
 from idunno.runner.interface.network_errors import network_hint
 from idunno.runner.interface.tracebacks import Tracebacks
@@ -266,6 +267,7 @@ class ModelRunner:
 
     def _load(self, request: Load) -> Loaded:
         asked_s, ENDING.folder = time.monotonic(), request.folder
+        timeouts.settings, timeouts.model = request.timeouts, request.model
         link_advice.current = link_advice.Caller(
             request.model, request.keyless_ports, request.secret_values, request.likely_target
         )
@@ -292,7 +294,7 @@ class ModelRunner:
             hosts=request.hosts,
             health=request.health,
             variables=variables,
-            watchdog=Watchdog(model_toml.timeouts(Path(request.folder))).call if is_new else nullcontext,
+            watchdog=_watchdog(request).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
             on_parts=self.on_parts,
             to_gpu=None if on_gpu is None else on_gpu.move,
@@ -332,9 +334,14 @@ def _has_own_defaults(request: Load) -> bool:
     return not Path(request.folder, objects.NAME).exists()
 
 
+def _watchdog(request: Load) -> Watchdog:
+    return Watchdog(request.timeouts.over(model_toml.timeouts(Path(request.folder))))
+
+
 def _ready_s(signature: Signature, loaded_in_s: float) -> float:
     """How long an app may take to pass its health path. It gives up before its load times out."""
-    return signature.load_timeout_s - loaded_in_s - 1 if signature.load_timeout_s else READY_S
+    load_s = timeouts.settings.load_s or signature.load_timeout_s
+    return load_s - loaded_in_s - 1 if load_s else READY_S
 
 
 def _where_it_recurs(error: IdunnoError, request: Load) -> str:

@@ -89,7 +89,8 @@ class Proofs:
                 raise ModelFailed(worker.error)
             host = self.agent.host(*key)
             if worker.state == "ready" and host is not None and host.is_serving:
-                await host.wake(LOAD_S)
+                signature = host.timed_signature
+                await host.wake(max(LOAD_S, signature.load_timeout_s if signature else 0))
                 return
             await asyncio.sleep(CHECK_S)
 
@@ -140,7 +141,7 @@ class Proofs:
         if host.state == "ready" and host.processes.idle:
             runner = host.processes.idle.pop()  # unlike a task, this does not count as a use of the model
             try:
-                await self._calls.call(record, runner, host.signature)
+                await self._calls.call(record, runner, host.timed_signature)
             finally:
                 await host.release(runner, done=False)
                 self._loader.notify()

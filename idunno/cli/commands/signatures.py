@@ -68,7 +68,11 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             return text, text
         config = await config_of(cluster, found.model)
         settings = (await cluster.config(found.model)).settings if config else []
-        found = _without_supplied(found, config)
+        found = msgspec.structs.replace(
+            _without_supplied(found, config),
+            timeout_s=float(config.request_timeout or found.timeout_s),
+            load_timeout_s=float(config.load_timeout or found.load_timeout_s),
+        )
         may_differ = found.in_place or found.execution.startswith(COMPILED)
         by_worker = (await cluster.status()).mismatched if may_differ else {}
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)

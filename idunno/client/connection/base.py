@@ -58,6 +58,12 @@ class Deadline:
         if self._is_default:
             self._end_s = self._loop.time() + self.total_s
 
+    def extend_default(self, more_s: float) -> None:
+        """Lengthen the timeout, unless the caller has set it."""
+        if self._is_default:
+            self.total_s += more_s
+            self._end_s += more_s
+
     @property
     def remaining_s(self) -> float:
         """Negative once it has passed."""

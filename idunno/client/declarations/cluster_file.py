@@ -32,7 +32,16 @@ from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
 from idunno.jobs.datasets.spec import DatasetSpec
 from idunno.models.hosted.access import Access
-from idunno.models.hosted.config import NO_CONFIG, SIZES, ModelConfig, changed, normal_host, size_bytes
+from idunno.models.hosted.config import (
+    NO_CONFIG,
+    SIZES,
+    TIMEOUTS_MAX_S,
+    ModelConfig,
+    changed,
+    normal_host,
+    size_bytes,
+    timeout_seconds,
+)
 from idunno.models.hosted.links import links_in, links_setting
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.sizes import exact_size
@@ -318,15 +327,17 @@ def _config(given: Any, where: str) -> ModelConfig:
     """The settings in the form in which the cluster stores them, so that they can be compared."""
     table = dict(_table(given, where))
     texts = {field: table.pop(field) for field in SIZES if isinstance(table.get(field), str)}
+    durations = {field: table.pop(field) for field in TIMEOUTS_MAX_S if isinstance(table.get(field), str)}
     links = table.pop("links", [])
     if not isinstance(links, list):
         raise InvalidArgument(f'{where}.links must be a list: write one such as ["api:8000"]')
     config = _struct(table, ModelConfig, where)
     try:
-        sizes = {field: size_bytes(field, text) for field, text in texts.items()}
+        numbers = {field: size_bytes(field, text) for field, text in texts.items()}
+        numbers |= {field: timeout_seconds(field, text) for field, text in durations.items()}
         volumes = tuple(map(normal_path, config.volumes))
         hosts = tuple(map(normal_host, config.hosts))
-        normal = msgspec.structs.replace(config, hosts=hosts, volumes=volumes, links=links_setting(links), **sizes)
+        normal = msgspec.structs.replace(config, hosts=hosts, volumes=volumes, links=links_setting(links), **numbers)
         return changed(NO_CONFIG, normal, has_domain=True)  # only the cluster knows
     except InvalidArgument as error:
         raise InvalidArgument(f"{where}: {error}") from None

@@ -47,7 +47,7 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
             await warn_of_needs(hint, source.found, listener)
         plan = await plan_version(client, request, checked, source)
         announce_plan(plan, listener)
-        deadline = client._deadline(DEPLOY_S)
+        deadline = client._deadline(DEPLOY_S + checked.provisions.config.load_timeout)
         upload = await upload_files(client, plan, deadline, listener)
     submitted = await submit_version(client, plan, upload, deadline, listener)
     async with AsyncExitStack() as stops:

@@ -97,7 +97,7 @@ class Fetch:
         project, engine = self._project, await find_engine()
         await engine.forget(await in_thread(remove_abandoned))
         container = LocalContainer(engine, image, project.image_paths, settings)
-        idle_s = project.found.run_files.toml.load_timeout_s or LOAD_S
+        idle_s = project.options.config.load_timeout or project.found.run_files.toml.load_timeout_s or LOAD_S
         async with container.started(idle_s) as app:
             warming = self._warming(app)
             await self._send_requests(warming)

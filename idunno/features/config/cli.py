@@ -34,7 +34,9 @@ class _Changes(TypedDict, total=False):
     keep_logs: bool
     volumes: tuple[str, ...]
     volume_size: str
-    stop_timeout: int
+    load_timeout: str
+    request_timeout: str
+    stop_timeout: str
     allow_images: bool
     unset: tuple[str, ...]
 
@@ -75,8 +77,20 @@ class _Changes(TypedDict, total=False):
 )
 @click.option("--volume-size", type=TEXT, metavar="SIZE", help="The limit of those files together. Default: 10GB.")
 @click.option(
+    "--load-timeout",
+    type=TEXT,
+    metavar="SECONDS",
+    help="The time for a process's start, such as 900 or 15m, up to 1h. Default: that of model.toml, or 120.",
+)
+@click.option(
+    "--request-timeout",
+    type=TEXT,
+    metavar="SECONDS",
+    help="The time for one call of the model or app, up to 1h. Default: that of model.toml, or else a request waits 30 s.",
+)
+@click.option(
     "--stop-timeout",
-    type=Count(min=1),
+    type=TEXT,
     metavar="SECONDS",
     help="The time for a process's shutdown, up to 1800. Default: 30, or 120 with a volume.",
 )

@@ -95,7 +95,8 @@ class ReplayService:
                 signature = await StoredSignature(self._node.files, model, serving.version, serving.files).read()
         except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
-        return Replayer(new, serving.version, signature, records, silent, machine.configs.of(model).health)
+        config = machine.configs.of(model)
+        return Replayer(new, serving.version, signature, records, silent, config.health, config.request_timeout)
 
     async def records_of(self, version: ModelRecord) -> list[Record]:
         return (await self._gather(version))[0]
@@ -200,10 +201,11 @@ class Replayer:
         records: list[Record],
         silent: list[str],
         health: str = "",
+        request_timeout_s: float = 0.0,
     ) -> None:
         self._version, self._old, self._errors = version, old, Counter[str]()
         self._records = [record for record in records if record.rows]
-        self._health = health
+        self._health, self._request_timeout_s = health, request_timeout_s
         self._lacks_app_rows = old is not None and old.kind == WEB and not self._records and not (silent and old.route)
         self.has_rows = bool(self._records)
         why = uncalled = ""
@@ -230,7 +232,7 @@ class Replayer:
         end_s = _now_s() + REPLAY_S
         for record in self._records:
             calls = 1 if new is not None and (new.batching.is_batched or new.batching.whole) else min(record.rows, 3)
-            timeout_s = calls * max(RECORD_S, 0 if new is None else new.timeout_s)
+            timeout_s = calls * max(RECORD_S, self._request_timeout_s or (0 if new is None else new.timeout_s))
             try:
                 done = await runner.replay(record.content, timeout_s=timeout_s)
                 self._count(record.rows, done.errors, done.labels_differ, done.outputs_differ)

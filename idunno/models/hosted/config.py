@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from msgspec.structs import asdict, replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
+from idunno.base.times import parse_duration_s
 from idunno.models.hosted.access import Access, checked_ports
 from idunno.models.hosted.links import LINKS_MAX, links_in, links_setting
 from idunno.models.hosted.replication import WorkerCounts
@@ -25,13 +27,21 @@ from idunno.models.hosted.volumes import SIZE_DEFAULT, check_volume, normal_path
 
 CONFIG_SINCE: Final = 9
 """The state machine version that brought them."""
-_LATER: Final = {"stop_timeout": (10, "a stop timeout"), "links": (10, "a link"), "allow_images": (10, "allow-images")}
+_LATER: Final = {
+    "stop_timeout": (10, "a stop timeout"),
+    "links": (10, "a link"),
+    "allow_images": (10, "allow-images"),
+    "load_timeout": (10, "a load timeout"),
+    "request_timeout": (10, "a request timeout"),
+}
 """The fields that later versions brought, and what messages call them."""
 MEMORY_MIN: Final = 10**7
 """Less than any process needs, so a number without its unit is refused."""
 MEMORY_MAX: Final = 10**15
 WORKERS_MAX: Final = 10_000
 HOSTS_MAX: Final = 20
+TIMEOUT_MAX_S: Final = 3_600.0
+"""For a load or a call, as in model.toml."""
 _HOST_LABEL: Final = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9])?")
 _HEALTH_PATH: Final = re.compile(r'/[!"$-~]{0,499}')
 
@@ -55,6 +65,8 @@ class ModelConfig(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     stop_timeout: int = 0  # the seconds between the signal to stop and a kill
     links: dict[str, str] = {}  # "TARGET:PORT" for each host name in its container
     allow_images: bool = False  # its owners' images may run on nodes with `containers = "admins"`
+    load_timeout: int = 0  # the seconds that a process may take to start
+    request_timeout: int = 0  # the seconds that one call may take
 
     def __bool__(self) -> bool:
         return self != NO_CONFIG
@@ -88,6 +100,12 @@ NO_CONFIG: Final = ModelConfig()
 _SINGULARS: Final = {"secrets": "secret", "hosts": "host", "volumes": "volume", "links": "link"}
 SIZES: Final = {"memory": "memory limit", "volume_size": "size of a volume"}
 """The fields that count bytes, and what messages call them."""
+TIMEOUTS_MAX_S: Final = {
+    "stop_timeout": STOP_TIMEOUT_MAX_S,
+    "load_timeout": TIMEOUT_MAX_S,
+    "request_timeout": TIMEOUT_MAX_S,
+}
+"""The fields that count seconds, and their limits."""
 
 KEYS: Final = {field: _SINGULARS.get(field, field.replace("_", "-")) for field in ModelConfig.__struct_fields__}
 """The key of each field."""
@@ -176,8 +194,9 @@ def checked(config: ModelConfig, *, has_domain: bool = False) -> ModelConfig:
     checked_ports(config.network)
     if config.memory and not MEMORY_MIN <= config.memory <= MEMORY_MAX:
         raise InvalidArgument(f"{config.memory:,} bytes are no memory limit: write a size such as 2GB or 512MB")
-    if not 0 <= config.stop_timeout <= STOP_TIMEOUT_MAX_S:
-        raise InvalidArgument(f"{config.stop_timeout} is no stop timeout: give 1 to {STOP_TIMEOUT_MAX_S} seconds")
+    for field, most_s in TIMEOUTS_MAX_S.items():
+        if not 0 <= (seconds := getattr(config, field)) <= most_s:
+            raise InvalidArgument(f"{seconds} is no {field.replace('_', ' ')}: give 1 to {most_s:g} seconds")
     _check_counts(config.counts)
     check_volume(config.volumes, config.volume_size)
     if config.volumes and config.counts.ask_for_several:
@@ -243,3 +262,16 @@ def size_bytes(field: str, size: int | str) -> int:
     if count := size_in(size):
         return count
     raise InvalidArgument(f"{size[:40]!r} is no {SIZES[field]}: write a size such as 2GB, 512MB or 1.5GiB")
+
+
+def timeout_seconds(field: str, timeout: int | str) -> int:
+    """A timeout that is given in seconds, or with its unit. Raises InvalidArgument."""
+    if not isinstance(timeout, str):
+        return timeout
+    most_s = TIMEOUTS_MAX_S[field]
+    with suppress(ValueError):
+        if 1 <= (seconds := parse_duration_s(timeout)) <= most_s:
+            return round(seconds)
+    raise InvalidArgument(
+        f"{timeout[:40]!r} is no {field.replace('_', ' ')}: give 1 to {most_s:g} seconds, as in 90s or 15m"
+    )

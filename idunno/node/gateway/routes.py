@@ -24,7 +24,8 @@ from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.models.hosted.stopping import WORK_S, stop_timeout_s
 from idunno.models.results import column_labels
-from idunno.models.signature import Signature, rules_of
+from idunno.models.signature import Signature, rules_of, with_timeouts
+from idunno.models.timeouts import TimeoutSettings
 from idunno.scheduler.state.unconfined import is_trusted
 from idunno.scheduler.state.views import is_loading
 from idunno.sdfs.client.file_client import FileClient
@@ -122,7 +123,10 @@ class GatewayRoutes:
             version.read_task = self._tasks.begin(self._fetch(self._store, version), "signature for the gateway")
         signature, version.is_typed = version.signature, has_typed_stages(self._machine)
         no_fit = self._why_nowhere(record)
-        links = self._machine.configs.of(record.model).links if record.needs.container else {}
+        config = self._machine.configs.of(record.model)
+        links = config.links if record.needs.container else {}
+        if signature is not None:
+            signature = with_timeouts(signature, TimeoutSettings.of(config))
         return ModelRoute(
             model=record.model,
             version=record.version,

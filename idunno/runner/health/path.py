@@ -21,13 +21,13 @@ from msgspec.structs import replace
 from idunno.base.errors import ModelFailed
 from idunno.ipc.activity import Symptom, path_failure
 from idunno.models.hosted.web import WebRequest, path_and_query
-from idunno.models.timeouts import how_to_raise
+from idunno.runner.interface import timeouts
 from idunno.runner.interface.web import WebApp
 
 CHECK_S: Final = 5.0
 TIMEOUT_S: Final = 10.0
 READY_S: Final = 20.0
-"""How long after its start an app may take to pass, unless model.toml has a `load_timeout`."""
+"""How long after its start an app may take to pass, unless it has a load timeout of its own."""
 REJECTED_S: Final = 3.0
 """The same for a status that waiting rarely changes, such as 404."""
 STEP_S: Final = 0.5
@@ -60,7 +60,7 @@ class HealthPath:
             if status in REJECTIONS and waited_s >= REJECTED_S:
                 raise Unhealthy(f"{path_failure(self._path, status)}: {self._advice(status)}")
             if waited_s + 2 * STEP_S >= ready_s:
-                hint = f"if it needs more than {ready_s:.0f} s to become ready, {how_to_raise('load_timeout')}"
+                hint = f"if it needs more than {ready_s:.0f} s to become ready, {timeouts.advice('load_timeout')}"
                 raise Unhealthy(f"{path_failure(self._path, status)}; {hint}")
             time.sleep(STEP_S)
 

@@ -8,8 +8,9 @@ from typing import Final
 
 from idunno.models.hosted.routes import ROWS, RouteNames
 from idunno.models.hosted.web import ROW_BYTES_MAX, WebRequest, is_declared
-from idunno.models.signature import Signature, call_timeout_s
+from idunno.models.signature import Signature
 from idunno.runner.health.streaks import PROBE_S, Fingerprint, Streaks
+from idunno.runner.interface import timeouts
 from idunno.runner.interface.web import WebApp
 
 _VARYING_HEADERS: Final = (
@@ -29,7 +30,7 @@ class WebWatch:
     def __init__(self, streaks: Streaks, app: WebApp, signature: Signature) -> None:
         self._streaks, self._app, self._declared = streaks, app, signature.route
         self._names = RouteNames(signature.path_words, signature.route)
-        self._timeout_s = call_timeout_s(signature)
+        self._timeout_s = timeouts.call_s(signature)
         self._sample: tuple[WebRequest, bytes] | None = None
         self._probing: asyncio.Task[None] | None = None
 

@@ -17,13 +17,13 @@ from idunno.jobs.datasets.notes import Notes
 from idunno.models import options, parameters, plans, results
 from idunno.models.batching import BatchPolicy
 from idunno.models.plans import Plan
-from idunno.models.signature import Signature, call_timeout_s, rules_of
+from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.joining import join
 from idunno.runner.batching.rejections import ALONE_MAX, is_oom
 from idunno.runner.encoders.blocks import BlockEncoder, Encoder
-from idunno.runner.interface import stepwise
+from idunno.runner.interface import stepwise, timeouts
 from idunno.runner.interface.calls import SLICE_S
 from idunno.runner.interface.model import (
     BatchRejected,
@@ -78,7 +78,7 @@ class Tasks:
     def _run(self, model: BatchedModel, task: Run, observer: Observer | None) -> TaskResult:
         chosen = options.decode(task.options)
         if api := chosen.api:
-            handler, step_s = handler_of(model, api, model.context()), call_timeout_s(model.signature)
+            handler, step_s = handler_of(model, api, model.context()), timeouts.call_s(model.signature)
             return api_lines.LineRunner(handler, step_s, self.pause, self.slicer, self.in_thread).run(task)
         if task.rules and task.rules != rules_of(model.signature):
             raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")

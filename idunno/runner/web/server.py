@@ -54,10 +54,9 @@ from idunno.models.hosted.web import (
     is_row,
     output_of,
 )
-from idunno.models.signature import call_timeout_s
-from idunno.models.timeouts import how_to_raise
 from idunno.runner.health.streaks import Streaks
 from idunno.runner.health.web_requests import WebWatch
+from idunno.runner.interface import timeouts
 from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
 from idunno.runner.web.app_threads import AppThreads
@@ -86,7 +85,7 @@ class WebServer:
         self, app: WebApp, packets: Packets, activity: Activity, context: CallContext, streaks: Streaks
     ) -> None:
         self._app, self._loop, self._packets, self._activity, self._context = app, app.loop, packets, activity, context
-        self._timeout_s = call_timeout_s(context.signature)
+        self._timeout_s = timeouts.call_s(context.signature)
         self._outbox: Outbox[bytes] = Outbox(packets.try_send, 4 * REQUESTS_MAX + FRAMES_MAX)
         self._tunnels = AppTunnels(self._send_frame, self._timeout_s)
         self._calls: dict[int, AppCall] = {}  # those that a gateway may poll
@@ -297,7 +296,7 @@ class WebServer:
             self._loop.call_later(TICK_S, self._tick)
 
     def _time_out(self, call: AppCall, now_s: float) -> None:
-        text = f"the app did not respond within {self._timeout_s:g} s; {how_to_raise('timeout')}"
+        text = f"the app did not respond within {self._timeout_s:g} s; {timeouts.advice('timeout')}"
         call.error, call.cancel_s = DeadlineExceeded(text), math.inf
         self._hung += now_s - self._progress_s >= self._timeout_s
         sys.stderr.write(f"idunno cancels {call.request.method} {call.request.path[:200].decode('latin-1')}: {text}\n")

@@ -185,7 +185,8 @@ class ChildRunner:
     async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
         self._model, self._version, self._is_standby = role.model, role.version, role.is_standby
         folder, runtime, signature = request.folder, request.runtime, request.signature
-        timeout_s = (signature.load_timeout_s if signature else await load_timeout_s(folder)) or timeout_s
+        own_timeout_s = signature.load_timeout_s if signature else await load_timeout_s(folder)
+        timeout_s = request.timeouts.load_s or own_timeout_s or timeout_s
         if self.alive:
             runs_code = kind(runtime).runs_code
             folder = await self._files.share_model(
@@ -214,7 +215,7 @@ class ChildRunner:
             raise self._death_error()
         self._is_web, self._has_state = runtime == WEB, runtime == WEB or self._sandbox.volume is not None
         self._cpu_use = CpuUse(self.pid, self._sandbox.container_usage, counts_waits=not self._is_web)
-        self._call_s = call_timeout_s(loaded.signature)
+        self._call_s = request.timeouts.call_s or call_timeout_s(loaded.signature)
         if role.is_private:
             self._lines.on_lines = None  # the rows of a replay or an example reach no log
             return loaded
@@ -469,7 +470,7 @@ class ChildRunner:
             self._kill_with_stack()
             await self._exited.wait()
             await self._reap()
-            hint = f"; {how_to_raise('load_timeout')}" if what == LOAD else ""
+            hint = f"; {how_to_raise('load_timeout', self._model)}" if what == LOAD else ""
             raise ModelFailed(f"{slow}killed{hint}{self._last_output()}") from None
         except DecodeError as error:
             await self._fail_protocol(str(error))
@@ -560,7 +561,7 @@ class ChildRunner:
         left_s = self._call_s - (0 if since_s is None else loop.time() - max(since_s, self._excused_until_s))
         if left_s <= 0:
             log.warning("request hangs: model killed", extra={"model": self._model, "seconds": self._call_s})
-            self._sandbox.kill_reason = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
+            self._sandbox.kill_reason = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout', self._model)}"
             self._kill_with_stack()
         else:
             self._hang_timer = loop.call_later(min(until_beat_s(CHECK_S), left_s), self._check_hung)

@@ -8,6 +8,7 @@ from typing import Final
 
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.links import Link
+from idunno.models.timeouts import NO_TIMEOUTS, TimeoutSettings
 from idunno.sandbox.volumes.layout import VolumeMount
 
 
@@ -33,6 +34,7 @@ class ProcessSettings:
     health: str = ""  # as in ModelConfig
     volumes: tuple[str, ...] = ()  # the same
     hosts: tuple[str, ...] = field(default=(), compare=False)  # the same; a change replaces no process
+    timeouts: TimeoutSettings = NO_TIMEOUTS
     links: tuple[Link, ...] = ()  # only a container has any
     likely_target: str = field(default="", compare=False)  # as in link_advice.Caller
 

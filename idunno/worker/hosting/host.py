@@ -29,7 +29,7 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.findings import findings_of
 from idunno.models.hosted.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, with_timeouts
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.printed_lines import without_lines
@@ -144,13 +144,20 @@ class ModelHost:
         return self.processes.maximum(self._loader.now_ms())
 
     @property
+    def timed_signature(self) -> Signature | None:
+        """Its signature, with the timeouts that its processes have."""
+        return None if self.signature is None else with_timeouts(self.signature, self.restarts.settings.timeouts)
+
+    @property
     def progress(self) -> str:
         """Progress for a client that waits for the deploy; "": nothing to report."""
         if self._is_replaying:
             return "trying the new version on recent rows"
         is_slow = self._loader.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
         if is_slow and self.state == "loading" and self.processes.count:
-            return f"still loading the model: that may take {LOAD_S:g} s, or the load_timeout in its model.toml"
+            if load_s := self.restarts.settings.timeouts.load_s:
+                return f"still loading the model: that may take {load_s:g} s"
+            return f"still loading the model: that may take {LOAD_S:g} s, or its own load timeout"
         return self._code.progress(*self.key)
 
     def allow_load(self, *, must_test_load: bool) -> None:

@@ -282,6 +282,7 @@ def _with_settings(request: Load, settings: ProcessSettings, model: str) -> Load
         name_secrets=dict(settings.name_secrets),
         variables=dict(settings.variables),
         health=settings.health,
+        timeouts=settings.timeouts,
         hosts=settings.hosts,
         model=model,
         keyless_ports=keyless_ports(),

@@ -104,7 +104,7 @@ class Runner(Protocol):
         ...
 
     async def load(self, request: Load, role: ProcessRole, *, timeout_s: float) -> Loaded:
-        """Load the model on the process's own device. model.toml may override the timeout."""
+        """Load the model on the process's own device. Its own load timeout overrides this one."""
         ...
 
     def activate(self, signature: Signature | None) -> None:

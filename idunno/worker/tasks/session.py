@@ -126,7 +126,7 @@ async def open_session(
     """Hold a process of the model. Its timeout allows for at least one call of the maximum
     duration."""
     limit_s = max(state.context.task_limit_s, ONE_CALL_S if is_one_call else 0)
-    limit_s += 0 if host.signature is None else host.signature.timeout_s
+    limit_s += 0 if (signature := host.timed_signature) is None else signature.timeout_s
     with state.context.slots.lending(state.ticket):
         runner = await host.acquire()
     processes = Processes(host, runner, state.unpaused_s, CALLS_S if has_steps else limit_s)

@@ -2,12 +2,13 @@
 from __future__ import annotations
 
 import random
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import idunno
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from tests.cluster.harness import Cluster
 from tests.cluster.serving.support import post
 from tests.support.python_models import write
@@ -76,6 +77,24 @@ def test_model_toml_sets_how_long_a_call_may_take(node, tmp_path):
     assert "2 s" in error
     assert "model.toml" in error
     assert client.predict("slow", [1]).outputs == [1]
+
+
+def test_settings_override_the_timeouts_of_model_toml_until_they_are_unset(node, tmp_path):
+    client, address = node
+    toml = "timeout = 0.3\nload_timeout = 0.01\nbatch = false\nshape = [1]"
+    with pytest.raises(InvalidArgument, match="load timeout"):
+        client.set_config("set", load_timeout="2h")
+    client.set_config("set", load_timeout="15m", request_timeout=90)
+    client.deploy("set", write(tmp_path, {"model.py": SLEEPS, "model.toml": toml}))
+
+    def infer(seconds):
+        tensor = {"name": "x", "datatype": "FP64", "shape": [1, 1], "data": [seconds]}
+        return post(address, "/v2/models/set/infer", {"parameters": {"timeout": 600 * 10**6}, "inputs": [tensor]})
+
+    assert "90 s" in infer(0.5)["parameters"]["warning"]
+    client.set_config("set", unset=["request-timeout"])
+    assert re.search(r"0\.3 s.*idunno config set --request-timeout", infer(500.5)["error"])
+    client.undeploy("set")
 
 
 def test_model_toml_sets_how_long_loading_may_take(node, tmp_path):

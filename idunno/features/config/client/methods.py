@@ -21,7 +21,7 @@ from idunno.features.config.core import CONFIG
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
-from idunno.models.hosted.config import ModelConfig, entries, normal_host, size_bytes, version_needed
+from idunno.models.hosted.config import ModelConfig, entries, normal_host, size_bytes, timeout_seconds, version_needed
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.variables import check_name, checked_variables
 from idunno.models.hosted.volumes import normal_path
@@ -66,7 +66,9 @@ class Configs(Base):
         keep_logs: bool | None = None,
         volumes: Sequence[str] = (),
         volume_size: int | str = 0,
-        stop_timeout: int = 0,
+        load_timeout: int | str = 0,
+        request_timeout: int | str = 0,
+        stop_timeout: int | str = 0,
         allow_images: bool | None = None,
         unset: Sequence[str] = (),
         told: Callable[[str], None] | None = None,
@@ -80,8 +82,10 @@ class Configs(Base):
         The name gets its own copies of your `secrets`, and those in `env_file`. `memory` limits
         each process, as in "2GB". `health` is a path of the web app. Only admins add `hosts`, or
         make them `public`. `volumes` adds folders or files that outlast processes and versions, up
-        to `volume_size` (10 GB) in all: see `idunno docs volumes`. `stop_timeout` is the seconds
-        that a process has for its shutdown. `told` gets notices.
+        to `volume_size` (10 GB) in all: see `idunno docs volumes`. `told` gets notices.
+
+        A process has `load_timeout` for its start, `request_timeout` for one call, and
+        `stop_timeout` for its shutdown, each in seconds or as in "15m". They override model.toml.
 
         `links` adds deployments that its container may call, as in "api:8000" or
         "backend=api:8000": see `idunno docs links`.
@@ -113,7 +117,9 @@ class Configs(Base):
             keep_logs=keep_logs or False,
             volumes=tuple(map(normal_path, as_names(volumes))),
             volume_size=size_bytes("volume_size", volume_size),
-            stop_timeout=stop_timeout,
+            load_timeout=timeout_seconds("load_timeout", load_timeout),
+            request_timeout=timeout_seconds("request_timeout", request_timeout),
+            stop_timeout=timeout_seconds("stop_timeout", stop_timeout),
             allow_images=allow_images or False,
         )
         switches = {"public": public, "keep-logs": keep_logs, "allow-images": allow_images}
@@ -137,6 +143,7 @@ async def change_config(client: Base, change: api.ChangeConfig, told: Callable[[
     async with reporting_kills(client, model, told or log.warning, deadline):
         done = await client._change_routes(api.SET_CONFIG, change)
         info = await config_info(client, model)
+        deadline.extend_default(info.config.load_timeout)
         for text in done.notes:
             (told or log.info)(text)
         for text in (*done.warnings, *_overridden(info, change.given)):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from idunno.base.errors import NotFound
 from idunno.client.connection.base import Base
 from idunno.client.serving.stored import stored_run_files
@@ -22,7 +24,11 @@ async def config_info(client: Base, model: str) -> ConfigInfo:
         return ConfigInfo(model, name.owner, 0, name.config, settings_of(sources))
     files = await stored_run_files(client, version)
     sources[DEPLOY] = _flags(version, files.launch, name)
-    sources[MODEL_TOML] = ModelConfig(env=dict(files.toml.env))
+    sources[MODEL_TOML] = ModelConfig(
+        env=dict(files.toml.env),
+        load_timeout=math.ceil(files.toml.load_timeout_s or 0),
+        request_timeout=math.ceil(files.toml.timeout_s or 0),
+    )
     return ConfigInfo(model, version.owner, version.settings.version, name.config, settings_of(sources))
 
 

@@ -15,6 +15,7 @@ from idunno.coordinator.state_machine.state.secrets import SecretRecord
 from idunno.features.secrets.service.handlers import SecretService
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
+from idunno.models.timeouts import TimeoutSettings
 from idunno.node.system.context import NodeContext
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import runs_code
@@ -86,6 +87,7 @@ class ClusterSettings(SettingsSource):
             variables=config.env if has_code else {},
             ports=ports_of(version) if has_code else version.access.ports,
             memory_bytes=config.memory,
+            timeouts=TimeoutSettings.of(config),
             health=config.health if version.runtime == WEB else "",
             volumes=config.volumes if has_code else (),
             hosts=config.hosts,

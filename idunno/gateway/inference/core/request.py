@@ -311,7 +311,7 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def timeout_s(self) -> float:
-        """The longest that the model.toml of a version allows for a call; 0: none specifies it."""
+        """The longest that a setting or a version's model.toml allows for a call; 0: none does."""
         return max(one.signature.timeout_s if one.signature is not None else 0.0 for one in (self, *self.others))
 
     @property
@@ -324,7 +324,7 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
 
 def deadline_s(routes: Iterable[ModelRoute | None]) -> float:
     """The default timeout of a request to these models: the usual wait, plus each call timeout that
-    a model.toml sets, plus the restarts of those with a volume."""
+    is set, plus the restarts of those with a volume."""
     known = [route for route in routes if route is not None]
     if any(route.is_stepwise for route in known):  # each of its steps has a timeout (calls.py)
         return DEADLINE_MAX_S

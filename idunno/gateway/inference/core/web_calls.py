@@ -148,7 +148,8 @@ class WebCall(OpenCall):
     def _after_sending(self, error: IdunnoError) -> IdunnoError:
         """An error that does not invite a proxy to repeat the request."""
         if isinstance(error, RequestTimedOut):
-            return DeadlineExceeded(f"the app did not respond within {self.timeout_s:.0f} s; {how_to_raise('timeout')}")
+            how = how_to_raise("timeout", self.request.model)
+            return DeadlineExceeded(f"the app did not respond within {self.timeout_s:.0f} s; {how}")
         is_lost = isinstance(error, AppLost | Unavailable) or (self.pin and isinstance(error, Exhausted))
         if is_lost and not self.may_repeat:
             cause = "the app's process or node has ended" if isinstance(error, Unavailable) else error

@@ -16,6 +16,7 @@ from idunno.models.hosted.web import WebRequest
 from idunno.models.kinds.interface import Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import app_timeout_s
+from idunno.runner.interface import timeouts
 from idunno.runner.interface.container import AppContainer
 from idunno.runner.interface.web import Receive, Send
 from idunno.runner.stop.ending import ENDING
@@ -48,7 +49,8 @@ class ContainerApp(RunningApp):
         files = RunFiles.in_folder(setup.folder)
         super().__init__(loop, setup.folder, min(files.toml.threads or REQUESTS_AT_ONCE, REQUESTS_AT_ONCE))
         self._container = container
-        overdue_s = OVERDUE_SHARE * (GATEWAY_TIMEOUT_S + app_timeout_s(files.toml.timeout_s, setup.variables))
+        own_timeout_s = timeouts.settings.call_s or files.toml.timeout_s
+        overdue_s = OVERDUE_SHARE * (GATEWAY_TIMEOUT_S + app_timeout_s(own_timeout_s, setup.variables))
         self._server = Server(Pool(address, self._on_port_closed), address[1], files.launch.route, overdue_s)
         self._room = asyncio.Semaphore(self.threads)
         self._cpu = SmoothCpu(container.cpu_s(), time.monotonic())

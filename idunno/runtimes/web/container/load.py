@@ -20,6 +20,7 @@ from idunno.models.hosted.downloads import FETCHED_VARIABLE, OFFLINE_VARIABLE
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.timeouts import LOAD_S
+from idunno.runner.interface import timeouts
 from idunno.runner.interface.container import AppContainer
 from idunno.runtimes.web.common.route import predictor_of
 from idunno.runtimes.web.container.app import ContainerApp
@@ -54,7 +55,7 @@ def load_container(setup: Setup, settings: Container, container: AppContainer) -
 
 
 def _start(setup: Setup, settings: Container, container: AppContainer, loop: asyncio.AbstractEventLoop) -> Probe:
-    own_timeout_s = RunFiles.in_folder(setup.folder).toml.load_timeout_s
+    own_timeout_s = timeouts.settings.load_s or RunFiles.in_folder(setup.folder).toml.load_timeout_s
     timeout_s = own_timeout_s or LOAD_S
     deadline_s = time.monotonic() + max(timeout_s - REPORT_S, timeout_s / 2)
     if (port := port_variable(settings, container.linked_ports)) != port_variable(settings):

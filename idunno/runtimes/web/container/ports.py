@@ -15,7 +15,7 @@ from typing import Final
 
 from idunno.base.text import some_of
 from idunno.models.hosted.containers import Container
-from idunno.models.timeouts import how_to_raise
+from idunno.runner.interface import timeouts
 
 DEFAULT_PORT: Final = 8000
 USUAL_PORTS: Final = frozenset((80, 3000, 5000, 7860, 8000, 8080, 8501))
@@ -78,7 +78,7 @@ class PortChoice:
 
     def failure(self, answers: Mapping[int, Answer], waited_s: float, path: str) -> str:
         """Why no port was chosen, and what to do. `path`: the one that was requested."""
-        longer = f"if it needs more than {waited_s:.0f} s to start, {how_to_raise('load_timeout')}"
+        longer = f"if it needs more than {waited_s:.0f} s to start, {timeouts.advice('load_timeout')}"
         if not answers:
             return f"the container has opened no port: its command must start an HTTP server, as on $PORT; {longer}"
         if self.given and self.given not in answers:

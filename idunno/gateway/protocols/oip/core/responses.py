@@ -55,7 +55,7 @@ class Writer:
         self._call_us = math.inf if route.signature is None else call_s * 1e6
         self._warning = (
             f"a call of this model times out after {call_s:g} s, before this request's timeout; "
-            f"{how_to_raise('timeout')}"
+            f"{how_to_raise('timeout', route.model)}"
         )
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 

@@ -1,0 +1,19 @@
+"""The timeouts of this process's model. Its signature is stored, so it has only model.toml's."""
+
+from __future__ import annotations
+
+from idunno.models.signature import Signature, call_timeout_s
+from idunno.models.timeouts import TimeoutSettings, how_to_raise
+
+settings = TimeoutSettings()
+model = "NAME"
+"""These two are set before the model loads."""
+
+
+def call_s(signature: Signature | None) -> float:
+    return settings.call_s or call_timeout_s(signature)
+
+
+def advice(key: str) -> str:
+    """How to raise the timeout that has this key in model.toml."""
+    return how_to_raise(key, model)
