@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import posixpath
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -22,11 +23,15 @@ from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.contents import head, is_pickle, pieces
 from idunno.models.kinds.files import walk
 from idunno.models.kinds.folders import LISTED_MAX
-from idunno.models.kinds.newer_syntax import parse_any
 from idunno.models.kinds.repositories import CONFIG
+from idunno.models.kinds.survey_cache import Section
+from idunno.models.kinds.syntax_trees import any_tree_of, per_node
 
 EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"
 NAMED_MAX: Final = 50
+_PATTERNS: Final = Section[set[str]](size_max=8)
+"""By the modules that have them. Several steps of a deploy search the same ones."""
+_WILDCARD: Final = re.compile(r"[*?]|\[.*\]")
 _SUFFIXES: Final = (
     *(".skops", ".onnx", ".ort", ".pt", ".pt2", ".pth", ".torchscript", ".jit", ".ckpt", ".safetensors"),
     *(".keras", ".h5", ".hdf5", ".tflite", ".gguf", ".mar", ".bento", ".pmml", "saved_model.pb"),
@@ -72,20 +77,39 @@ def used_files(files: Mapping[str, Path], opened: Iterable[str], wanted: set[str
         sought = [name for name in others if name in wanted or name.endswith(".py")]
         new = {found for name in new for found in _named_in(files[name], sought)}
         modules = modules_of(files, used)
-        new |= others & {*modules, *_named_by_code(CodePaths(modules), files)}
+        new |= others & {*modules, *_named_by_code(modules, files)}
     return used
 
 
 def modules_of(files: Mapping[str, Path], first: Iterable[str]) -> dict[str, ast.Module]:
     """The modules among `first`, and those of `files` that they import."""
     found, wanted = {}, [name for name in first if name.endswith(".py")]
+    seen, by_ending = set(wanted), _modules_by_ending(files)
     for name in wanted:  # grows during the loop
         with suppress(SyntaxError, ValueError, RecursionError, OSError):  # rule 2
-            tree = found[name] = parse_any(files[name].read_bytes())
+            tree = found[name] = any_tree_of(files[name])
             # Any folder may be on `sys.path`, or be the package of a relative import.
-            endings = tuple(f"/{file}" for module in imports(tree) for file in module_files(module))
-            wanted += [one for one in files if f"/{one}".endswith(endings) and one not in wanted]
+            imported = {one for ending in _imported_files(tree) for one in by_ending.pop(ending, ())}
+            new = [one for _, one in sorted(imported) if one not in seen]
+            wanted += new
+            seen.update(new)
     return found
+
+
+def _modules_by_ending(files: Iterable[str]) -> dict[str, list[tuple[int, str]]]:
+    """Has a/b.py, with its position, under "a/b.py" and "b.py"."""
+    found = defaultdict(list)
+    for position, name in enumerate(files):
+        ending = name if name.endswith(".py") else ""
+        while ending:
+            found[ending].append((position, name))
+            ending = ending.partition("/")[2]
+    return found
+
+
+@per_node
+def _imported_files(tree: ast.Module) -> set[str]:
+    return {file for module in imports(tree) for file in module_files(module)}
 
 
 def module_files(module: str) -> list[str]:
@@ -135,20 +159,43 @@ def _signs(name: str) -> list[bytes]:
     return [b"\x8c%c%b" % (len(module), module), b"c%b\n" % module, b'"__module__": "%b"' % module]
 
 
-def _named_by_code(code: CodePaths, files: Collection[str]) -> Iterator[str]:
+def _named_by_code(modules: Mapping[str, ast.Module], files: Collection[str]) -> Iterator[str]:
+    names = FileNames(files)
+    for path in _PATTERNS.get(tuple(modules.items()), lambda: _patterns_in(CodePaths(modules))):
+        yield from names.matching(path) or names.matching(f"*/{path}")  # its start may be wrong, as after `chdir`
+
+
+def _patterns_in(code: CodePaths) -> set[str]:
     # Without a letter, and without the model's folder, a pattern such as "*.*" says nothing.
     paths = {posixpath.normpath(path) for path in code.passed() if re.search(r"^[^\[]*\w|^\.(/|$)", path)}
     paths |= {"*"} if "." in paths else set()
     complete = set(map(posixpath.basename, paths))
     # A name may reach a library in ways that are not followed.
     paths |= {word for word in code.words() if re.search(r".\.\w", word) and posixpath.basename(word) not in complete}
-    for path in paths:
-        found = matching(path, files)
-        yield from found or matching(f"*/{path}", files)  # its start may be wrong, as after `chdir`
+    return paths
 
 
-def matching(path: str, files: Collection[str]) -> list[str]:
-    """The files that the pattern names, or that are in a folder that it names."""
-    longest = max(re.split(r"[*?]|\[.*\]", path), key=len).strip("/")
-    patterns = [start + end for start in (path, path.removeprefix("*/")) for end in ("", "/*")]
-    return [name for name in files if longest in name and (name == path or any(fnmatchcase(name, p) for p in patterns))]
+class FileNames:
+    """Names to match many patterns against. Most strings of a program are no paths at all."""
+
+    def __init__(self, names: Collection[str]) -> None:
+        self._names = names
+        self._text = "\0".join(names)
+        self._characters = set(self._text)
+        self._containing: dict[str, list[str]] = {}
+
+    def matching(self, path: str) -> list[str]:
+        """The files that the pattern names, or that are in a folder that it names."""
+        parts = [part.strip("/") for part in _WILDCARD.split(path)]
+        if not (all(map(self._characters.issuperset, parts)) and all(map(self._with_part, parts))):
+            return []
+        names = min(map(self._with_part, parts), key=len)
+        for part in parts:  # a pattern's compilation takes far longer
+            names = [name for name in names if part in name]
+        patterns = {start + end for start in (path, path.removeprefix("*/")) for end in ("", "/*")}
+        return [name for name in names if name == path or any(fnmatchcase(name, one) for one in patterns)]
+
+    def _with_part(self, part: str) -> list[str]:
+        if part not in self._containing:
+            self._containing[part] = [name for name in self._names if part in name] if part in self._text else []
+        return self._containing[part]

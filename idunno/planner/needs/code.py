@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.code_paths import UNKNOWN
+from idunno.models.kinds.syntax_trees import tree_of, walk
 from idunno.planner.needs import config_files
 from idunno.planner.needs.values import AppValues, argument_of
 from idunno.planner.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
@@ -74,7 +75,7 @@ class Code:
             if file.path and file.name.endswith(".py") and is_run and file.size <= left:
                 left -= file.size
                 with suppress(SyntaxError, ValueError, RecursionError):  # its load reports that
-                    trees[file.name] = ast.parse(file.path.read_bytes())
+                    trees[file.name] = tree_of(file.path)
         start = found.run_files.launch.start
         files = {file.name: file.path for file in found.files if file.path}
         return cls(trees, files, [start.script] if start else [], variables)
@@ -120,7 +121,7 @@ class Code:
         functions = [node for node in self.nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
         scripts = [self.trees[name] for name in self.importers("streamlit")]
         lambdas = [node for node in self.nodes if isinstance(node, ast.Lambda)]
-        early = set(self.nodes).difference(*map(ast.walk, [*functions, *lambdas, *scripts]))
+        early = set(self.nodes).difference(*map(walk, [*functions, *lambdas, *scripts]))
         called = {call.node.func for call in self._calls}
         uses = defaultdict[str, set[ast.AST]](set)
         for node in self.nodes:
@@ -134,7 +135,7 @@ class Code:
 
     @cached_property
     def nodes(self) -> list[ast.AST]:
-        return [node for tree in self.trees.values() for node in ast.walk(tree)]
+        return [node for tree in self.trees.values() for node in walk(tree)]
 
     @cached_property
     def _paths(self) -> AppValues:
@@ -148,7 +149,7 @@ class Code:
     def _calls(self) -> list[Call]:
         found = []
         for file, tree in self.trees.items():
-            nodes = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+            nodes = [node for node in walk(tree) if isinstance(node, ast.Call)]
             for node in sorted(nodes, key=lambda one: one.lineno):
                 first, dot, rest = dotted(node.func).partition(".")
                 origin = self.origins[file].get(first)
@@ -178,6 +179,8 @@ def _run_by(node: ast.AST) -> Iterator[ast.AST]:
 
 
 def _as_run(tree: ast.Module, *, is_main: bool) -> ast.Module:
+    if not any(map(is_main_test, tree.body)):
+        return tree  # with all that is known of it
     body: list[ast.stmt] = []
     for statement in tree.body:
         if is_main_test(statement):
@@ -188,7 +191,7 @@ def _as_run(tree: ast.Module, *, is_main: bool) -> ast.Module:
 
 
 def _origins(tree: ast.Module) -> Iterator[tuple[str, Origin]]:
-    for node in ast.walk(tree):
+    for node in walk(tree):
         if isinstance(node, ast.Import):
             for one in node.names:
                 name = one.name if one.asname else one.name.partition(".")[0]

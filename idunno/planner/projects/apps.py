@@ -14,6 +14,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import head
+from idunno.models.kinds.syntax_trees import walk
 from idunno.planner.projects import scripts
 from idunno.planner.projects.commands import Command, commands_in
 from idunno.planner.projects.folder import TESTS, TEXT_BYTES_MAX, Folder, joined
@@ -26,7 +27,7 @@ _FRAMEWORK: Final = re.compile(
     r"(\w+\.)*(FastAPI(Offline)?|(API)?Flask(API)?|Starlette|Quart|Litestar|Bottle|Sanic|get_[aw]sgi_application)"
     r"|(falcon(\.asgi)?|connexion)\.(\w*App|API)|flask_openapi3\.OpenAPI"
 )
-_MENTION: Final = re.compile(r"(?i)app\b|application|fastapi|flask|starlette|quart|litestar|bottle|sanic|falcon")
+_MENTION: Final = re.compile(r"app\b|application|fastapi|flask|starlette|quart|litestar|bottle|sanic|falcon")
 _WRAPPER: Final = re.compile(r"(Middleware|ProxyFix|WsgiToAsgi|[AW]SGIApp|WhiteNoise|mount_gradio_app|FastAPI)$")
 _STARTS: Final = ("asgi", "wsgi", "main", "app", "application", "server", "run", "api", "__init__")
 _ROUTES: Final = ("route", "api_route", "get", "post", "put", "delete", "add_resource", "add_url_rule", "add_route")
@@ -81,10 +82,15 @@ def apps_in(folder: Folder, env: Mapping[str, str]) -> list[App]:
 @per_folder
 def _defined_apps(folder: Folder) -> list[App]:
     names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
-    names = sorted((name for name in names if _MENTION.search(folder.text(name))), key=lambda name: name.count("/"))
+    names = sorted(
+        (name for name in names if _MENTION.search(folder.text(name).lower())), key=lambda name: name.count("/")
+    )
     factories, instances, found = set[str](), set[str](), list[App]()
     for _ in range(3):  # a class, its factory and the app may each have their own module
+        known = len(factories), len(instances)
         found = [app for name in names for app in _Module(name, folder.tree(name), factories, instances).apps()]
+        if known == (len(factories), len(instances)):
+            break
     return found
 
 
@@ -145,12 +151,12 @@ def json_routes(folder: Folder, modules: Sequence[str]) -> list[str]:
     routes = []
     has_prefix = any(re.search(r"\b(url_)?prefix\s*=|\.mount\((?!.*Static)", folder.text(name)) for name in modules)
     for function in (one for name in modules[: 1 if has_prefix else None] for one in _functions(folder.tree(name))):
-        code = ast.dump(function)
         for decorator in function.decorator_list:
             match decorator:
                 case ast.Call(ast.Attribute(owner, how), [ast.Constant(str(path)), *_]) if re.fullmatch(
                     r"/[\w/.-]*", path
                 ):
+                    code = ast.dump(function)
                     is_post = how == "post" or "'POST'" in ast.dump(decorator)
                     has_body = "json'" in code or (function.args.args and not re.search("(?i)'form'|File'", code))
                     if is_post and has_body and (not has_prefix or _dotted(owner) == "app"):
@@ -170,13 +176,13 @@ class _Module:
     def apps(self) -> list[App]:
         made = self._apps_of(self._tree)
         self._instances.update(made)
-        calls = [node for node in ast.walk(self._tree) if isinstance(node, ast.Call)] if made else []
+        calls = [node for node in walk(self._tree) if isinstance(node, ast.Call)] if made else []
         called = {_dotted(call.func) for call in calls}
         mounted = {
             _dotted(one)
             for call in calls
             if _dotted(call.func).lower().endswith("mount")
-            for one in ast.walk(call)
+            for one in walk(call)
             if one is not getattr(call.func, "value", None)
         }
         stem = PurePosixPath(self._file).stem
@@ -215,7 +221,7 @@ class _Module:
                     }
                 case ast.Assign([ast.Name(name), *_], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
                     if self._is_app(value, apps):  # it stands for those that it wraps
-                        inner = set(map(_dotted, ast.walk(value))) if scope is self._tree else ()
+                        inner = set(map(_dotted, walk(value))) if scope is self._tree else ()
                         apps = {one: apps[one] for one in apps if one not in inner} | {name: False}
         return apps
 
@@ -244,7 +250,7 @@ def _statements(scope: ast.AST) -> Iterator[ast.AST]:
 
 
 def _functions(tree: ast.Module) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
-    return [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    return [node for node in walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
 
 
 def _dotted(node: ast.AST) -> str:
@@ -259,7 +265,7 @@ def _behaviour(folder: Folder, app: App, modules: Sequence[str]) -> tuple[object
     own = ast.Module(
         [one for one in _statements(tree) if isinstance(one, ast.stmt)][bool(ast.get_docstring(tree)) :], []
     )
-    constants = frozenset(one.value for one in ast.walk(own) if isinstance(one, ast.Constant))
+    constants = frozenset(one.value for one in walk(own) if isinstance(one, ast.Constant))
     bodies = tuple(ast.dump(one) for function in _functions(own) for one in function.body)
     return PurePosixPath(app.file).parent, frozenset(modules[1:]), bodies, constants
 

@@ -9,16 +9,18 @@ import re
 from collections.abc import Hashable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property, lru_cache
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
-from idunno.models.kinds.code_paths import nodes
 from idunno.models.kinds.files import is_included
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
-from idunno.models.kinds.newer_syntax import parse_any
-from idunno.planner.projects.survey import per_folder, scanned_once
+from idunno.models.kinds.module_index import index_of
+from idunno.models.kinds.survey_cache import Section
+from idunno.models.kinds.syntax_trees import any_tree_of, per_node, tree_of
+from idunno.planner.projects.survey import per_folder
 
 SCANNED_MAX: Final = 200_000
 """A project may hold the images that its model was trained on."""
@@ -27,6 +29,9 @@ PARSED_BYTES_MAX: Final = 8 * TEXT_BYTES_MAX
 """Of all sources together. A syntax tree takes about 50 times the memory of its text."""
 KEPT_CHARACTERS_MAX: Final = 32 * TEXT_BYTES_MAX
 """Of all texts together. Further ones are read each time."""
+FOLDERS_MAX: Final = 4
+"""Of one survey. A Dockerfile's project may be another folder than the deployed one."""
+_FOLDERS: Final[Section[Folder]] = Section(FOLDERS_MAX)
 TESTS: Final = re.compile(r"(?i)(^|/)((\w+[_-])?tests?/|(test_[^/]*|[^/]*_test|tests?|conftest)\.py$)")
 HIDDEN: Final = "hidden"
 _OF_AN_ENVIRONMENT: Final = ("pyvenv.cfg", "conda-meta", "bin/activate", "Scripts/activate")
@@ -56,6 +61,7 @@ class Folder:
         """The results of `per_folder` functions."""
         self._texts: dict[str, str] = {}
         self._trees: dict[str, ast.Module] = {}
+        self._newer_trees: dict[str, ast.Module] = {}
         self._kept_characters = self._parsed_bytes = self._scanned = 0
         for top, folders, names in os.walk(root, followlinks=True):
             self._scanned += len(folders) + len(names)
@@ -117,7 +123,7 @@ class Folder:
             if size <= min(TEXT_BYTES_MAX, PARSED_BYTES_MAX - self._parsed_bytes):
                 self._parsed_bytes += size
                 try:
-                    self._trees[name] = ast.parse(self.files[name].read_bytes(), name)
+                    self._trees[name] = tree_of(self.files[name])
                 except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
                     self.invalid[name] = str(error)
         return self._trees[name]
@@ -125,10 +131,11 @@ class Folder:
     def any_tree(self, name: str) -> ast.Module:
         """As `tree`, but also for a module with the syntax of a newer Python."""
         tree = self.tree(name)
-        if name in self.invalid:
+        if name in self.invalid and name not in self._newer_trees:
+            self._newer_trees[name] = tree
             with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
-                return parse_any(self.files[name].read_bytes())
-        return tree
+                self._newer_trees[name] = any_tree_of(self.files[name])
+        return self._newer_trees.get(name, tree)
 
     def module(self, path: str) -> str:
         """The file of the module a/b; "" if there is none."""
@@ -141,29 +148,50 @@ class Folder:
 
     @per_folder
     def _imported(self, entry: str) -> tuple[list[str], list[Import]]:
-        modules, needs = [entry], []
-        roots = [*parents(entry), *(joined(one, "src") for one in parents(entry))]
+        modules, needs, seen = [entry], [], {entry}
+        places = (*parents(entry), *(joined(one, "src") for one in parents(entry)))
+        roots = [(place, self._importable.get(place, set())) for place in places]
         for name in modules:  # grows during the loop
-            for level, module, members in self._imports_of(name):
-                for root in parents(name)[level - 1 : level] if level else roots:
-                    path = joined(root, module)
-                    found = [self.module(one) for one in (path, *(joined(path, member) for member in members))]
-                    if set(found) - {"", name}:
-                        top = root if level else joined(root, module.partition("/")[0])
-                        needs.append(Import(*posixpath.split(top), is_relative=level > 0))
-                        found += [self.module(joined(root, package)) for package in parents(module)[:-1]]
-                        modules += [one for one in dict.fromkeys(found) if one and one not in modules]
-                        break
+            # Without the roots that have none of its imports, most entries share one result.
+            wanted = _top_names(self.any_tree(name))
+            useful = tuple(root for root, names in roots if not names.isdisjoint(wanted))
+            for need, files in self._resolved_imports(name, useful):
+                needs.append(need)
+                modules += [one for one in files if one not in seen]
+                seen.update(files)
         return modules, needs
 
+    @cached_property
+    def _importable(self) -> dict[str, set[str]]:
+        """The names of the modules and packages in each folder."""
+        names: dict[str, set[str]] = {}
+        for path in (*self.folders, *(name.removesuffix(".py") for name in self.files if name.endswith(".py"))):
+            place, _, name = path.rpartition("/")
+            names.setdefault(place, set()).add(name)
+        return names
+
     @per_folder
-    def _imports_of(self, name: str) -> list[tuple[int, str, list[str]]]:
-        return list(_imports(self.any_tree(name)))
+    def _resolved_imports(self, name: str, roots: tuple[str, ...]) -> list[tuple[Import, list[str]]]:
+        """A module's imports of the project's own code, each with the files that it runs."""
+        resolved = []
+        for level, module, members in _imports(self.any_tree(name)):
+            for root in parents(name)[level - 1 : level] if level else roots:
+                path = f"{root}/{module}".strip("/")
+                found = [self.module(path)]
+                if path in self.folders:
+                    found += [self.module(joined(path, member)) for member in members]
+                if set(found) - {"", name}:
+                    top = root if level else joined(root, module.partition("/")[0])
+                    found += [self.module(joined(root, package)) for package in parents(module)[:-1]]
+                    need = Import(*posixpath.split(top), is_relative=level > 0)
+                    resolved.append((need, [one for one in dict.fromkeys(found) if one]))
+                    break
+        return resolved
 
 
 def folder_at(root: Path) -> Folder:
     """The one that all plans of this deploy share. Raises InvalidArgument, OSError."""
-    return scanned_once(Folder, root)
+    return _FOLDERS.get(root, lambda: Folder(root))
 
 
 def joined(*parts: str) -> str:
@@ -174,7 +202,12 @@ def joined(*parts: str) -> str:
 
 def parents(name: str) -> list[str]:
     """The folders above a file, from its own to the project's."""
-    return [joined(str(one)) for one in PurePosixPath(name).parents]
+    return list(_parents(name))
+
+
+@lru_cache(maxsize=4096)
+def _parents(name: str) -> tuple[str, ...]:
+    return tuple(joined(str(one)) for one in PurePosixPath(name).parents)
 
 
 def is_installed(folder: Path) -> bool:
@@ -182,8 +215,14 @@ def is_installed(folder: Path) -> bool:
     return is_environment or folder.name in ("node_modules", "site-packages")
 
 
+@per_node
+def _top_names(tree: ast.Module) -> set[str]:
+    """The first name of each absolute import."""
+    return {module.partition("/")[0] for level, module, _ in _imports(tree) if not level}
+
+
 def _imports(tree: ast.Module) -> Iterator[tuple[int, str, list[str]]]:
-    for node in nodes(tree):
+    for node in index_of(tree).imports:
         if isinstance(node, ast.Import):
             yield from ((0, one.name.replace(".", "/"), []) for one in node.names)
         elif isinstance(node, ast.ImportFrom):

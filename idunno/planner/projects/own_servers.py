@@ -8,9 +8,11 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from idunno.models.kinds.syntax_trees import walk
 from idunno.planner.projects.apps import APPS_MAX, ASIDE
 from idunno.planner.projects.folder import TESTS, Folder, joined
 from idunno.planner.projects.readme import is_run_by_readme
+from idunno.planner.projects.survey import per_folder
 
 _SIGNS: Final = {
     "bentoml": r"^@(bentoml\.)?service\b|\bbentoml\.(legacy\.)?Service\(",
@@ -34,6 +36,7 @@ class OwnServer(NamedTuple):
     library: str
 
 
+@per_folder
 def servers_in(folder: Folder) -> list[OwnServer]:
     names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
     servers = [one for name in names for one in _server_of(folder, name)][:APPS_MAX]
@@ -77,7 +80,7 @@ def _only_defines(folder: Folder, server: OwnServer) -> bool:
     if not definitions or server.library == "bentoml":  # whose services are classes
         return False
     rest = ast.Module([one for one in body if one not in definitions], [])
-    used = {node.id for node in ast.walk(rest) if isinstance(node, ast.Name)}
+    used = {node.id for node in walk(rest) if isinstance(node, ast.Name)}
     is_started = re.search(_SIGNS[server.library], ast.unparse(rest), re.MULTILINE)
     return not is_started and used.isdisjoint(one.name for one in definitions)
 
@@ -96,9 +99,11 @@ def with_pages(folder: Folder, modules: Sequence[str]) -> list[str]:
 def library_in(text: str, with_imported: Callable[[], str]) -> str:
     """The library whose server a module starts, or "". `with_imported` also reads the modules that
     it imports, where Gradio's interface is often built."""
-    code = re.sub(r"(?m)^[ \t]*#.*", "", text)
-    for library, sign in _SIGNS.items():
-        if re.search(sign, code, re.MULTILINE):
+    may_launch = ".launch(" in text or "demo" in text
+    libraries = [one for one in _SIGNS if (may_launch if one == "gradio" else one in text)]
+    code = re.sub(r"(?m)^[ \t]*#.*", "", text) if libraries else ""
+    for library in libraries:
+        if re.search(_SIGNS[library], code, re.MULTILINE):
             imports = rf"(?m)^[ \t]*(from |import (.*, *)?){re.escape(library)}\b"
             if re.search(imports, with_imported() if library == "gradio" else code):
                 return library

@@ -19,7 +19,7 @@ from idunno.models.kinds.files import FILES_MAX, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.usage import is_model_file, matching
+from idunno.models.kinds.usage import FileNames, is_model_file
 from idunno.planner.projects.folder import HIDDEN, TESTS, Folder, joined, parents
 
 CREDENTIALS: Final = "credentials"
@@ -64,12 +64,13 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
     words |= {word.removeprefix("file:").partition("?")[0] for word in words}  # a URI of SQLite
     found, read = {*modules, *{model_toml.NAME} & folder.files.keys()}, set[str]()
     found |= _small_files(folder, modules, words, certain)
+    names = FileNames(folder.files)
     while True:
         ends = {re.split(r"[/\\]", word)[-1].lower() for word in words}
         found |= {name for name in folder.files if posixpath.basename(name).lower() in ends}
         for pattern in {re.sub(r"^([.*]*/)+", "", joined(one)) for one in patterns} - own:
             if re.search(r"^[^\[]*\w", pattern) and pattern.removesuffix("/*") not in own:
-                found.update(name for name in matching(f"*/{pattern}", folder.files) if not _WRITTEN.search(name))
+                found.update(name for name in names.matching(f"*/{pattern}") if not _WRITTEN.search(name))
         if not (new := {name for name in found - read if name.endswith(_CONFIGURATION)}):
             return found
         read |= new

@@ -7,15 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
-from contextvars import ContextVar
 from copy import copy
-from dataclasses import dataclass, field
 from functools import wraps
-from pathlib import Path
 from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
-FOLDERS_MAX: Final = 4
-"""A Dockerfile's project may be another folder than the deployed one."""
+from idunno.models.kinds.survey_cache import CURRENT, SurveyCache
+
 FACTS_MAX: Final = 20_000
 """Of one folder. Further ones are computed each time."""
 
@@ -32,48 +29,27 @@ class Surveyed(Protocol):
 F = TypeVar("F", bound=Surveyed)
 
 
-@dataclass(slots=True)
-class _Survey:
-    folders: dict[Path, Surveyed] = field(default_factory=dict)
-    has_ended: bool = False
-
-
-_CURRENT: ContextVar[_Survey | None] = ContextVar("survey", default=None)
-
-
 @contextmanager
 def surveying() -> Iterator[None]:
     """A new survey for this block, and for the tasks and threads that inherit its context."""
-    survey = _Survey()
-    token = _CURRENT.set(survey)
+    survey = SurveyCache()
+    token = CURRENT.set(survey)
     try:
         yield
     finally:
-        survey.has_ended = True  # a task may outlive the block
-        survey.folders.clear()
-        _CURRENT.reset(token)
+        survey.close()
+        CURRENT.reset(token)
 
 
 def in_this_survey(function: Callable[P, T]) -> Callable[P, T]:
     """The function for `in_thread`, which gives it a new context."""
-    survey = _CURRENT.get()
+    survey = CURRENT.get()
 
     def joined(*args: P.args, **kwargs: P.kwargs) -> T:
-        _CURRENT.set(survey)
+        CURRENT.set(survey)
         return function(*args, **kwargs)
 
     return joined
-
-
-def scanned_once(scan: Callable[[Path], F], root: Path) -> F:
-    """The survey's folder; outside of a survey, a new scan."""
-    survey = _CURRENT.get()
-    if survey is None or survey.has_ended:
-        return scan(root)
-    folder = survey.folders.get(root) or scan(root)
-    if len(survey.folders) < FOLDERS_MAX:
-        survey.folders[root] = folder
-    return cast("F", folder)
 
 
 def per_folder(function: Callable[Concatenate[F, P], T]) -> Callable[Concatenate[F, P], T]:

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final, TypeGuard
 
+from idunno.models.kinds.syntax_trees import per_node, walk
 from idunno.planner.starts.servers import Option
 
 _SERVERS: Final = re.compile(
@@ -32,7 +33,7 @@ def server_calls(tree: ast.Module, scope: ast.AST, app_names: set[str]) -> Itera
     """The calls in `scope` that start a server. `app_names`: of apps with a `run` method, and of
     their factories."""
     origins = _origins(tree)
-    for call in (one for one in ast.walk(scope) if isinstance(one, ast.Call)):
+    for call in (one for one in walk(scope) if isinstance(one, ast.Call)):
         # A thread's target is called too.
         for function in (call.func, *(one.value for one in call.keywords if one.arg == "target")):
             first, dot, rest = ast.unparse(function).partition(".")
@@ -50,7 +51,7 @@ def _is_own_run(function: ast.expr, call: ast.Call, app_names: set[str]) -> bool
 
 def call_options(source: str, tree: ast.Module, call: ast.Call, env: Mapping[str, str]) -> Iterator[Option]:
     values: dict[str, str] = {}
-    for node in ast.walk(tree):
+    for node in walk(tree):
         match node:
             case ast.Assign([ast.Name(name)], value):
                 values[name] = name if name in values else _value(value, values, env)  # only if set once
@@ -62,7 +63,7 @@ def call_options(source: str, tree: ast.Module, call: ast.Call, env: Mapping[str
 def gunicorn_options(source: str, tree: ast.Module, env: Mapping[str, str]) -> Iterator[Option]:
     """The settings of a configuration file. Its hooks and other code are options without a name."""
     values: dict[str, str] = {}
-    read = {one.id for one in ast.walk(tree) if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Load)}
+    read = {one.id for one in walk(tree) if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Load)}
     for statement in tree.body:
         text = ast.unparse(statement).partition("\n")[0].removesuffix(":")
         match statement:
@@ -86,13 +87,13 @@ def needs_main_block(tree: ast.Module) -> bool:
     in_block, elsewhere, read = _stored(block), set[str](), set[str]()
     called_in_block = names_in(block) - names_in(rest)
     for statement in rest.body:
-        declared = {name for one in ast.walk(statement) if isinstance(one, ast.Global) for name in one.names}
+        declared = {name for one in walk(statement) if isinstance(one, ast.Global) for name in one.names}
         match statement:
             case ast.FunctionDef(name, decorator_list=[]) if name in called_in_block:
                 in_block |= declared
             case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
                 elsewhere |= declared & _stored(statement)
-                read |= {one.id for one in ast.walk(statement) if isinstance(one, ast.Name)} - _stored(statement)
+                read |= {one.id for one in walk(statement) if isinstance(one, ast.Name)} - _stored(statement)
             case ast.Assign(value=ast.Constant(None)) | ast.AnnAssign(value=ast.Constant(None) | None):
                 continue
             case _:
@@ -100,23 +101,25 @@ def needs_main_block(tree: ast.Module) -> bool:
     return bool((in_block & read) - elsewhere)
 
 
+@per_node
 def names_in(scope: ast.AST) -> set[str]:
     """The variables and attributes that code mentions."""
-    nodes = list(ast.walk(scope))
+    nodes = walk(scope)
     variables = {one.id for one in nodes if isinstance(one, ast.Name)}
     return variables | {one.attr for one in nodes if isinstance(one, ast.Attribute)}
 
 
 def _stored(scope: ast.AST) -> set[str]:
-    nodes = list(ast.walk(scope))
+    nodes = walk(scope)
     variables = {one.id for one in nodes if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)}
     return variables | {one.arg for one in nodes if isinstance(one, ast.arg)}
 
 
+@per_node
 def _origins(tree: ast.Module) -> dict[str, str]:
     """The full name of each imported name. "*" stands for the module of a star import."""
     origins: dict[str, str] = {}
-    for node in ast.walk(tree):
+    for node in walk(tree):
         if isinstance(node, ast.Import):
             origins |= {one.asname: one.name for one in node.names if one.asname}
         elif isinstance(node, ast.ImportFrom):
