@@ -19,6 +19,7 @@ from idunno.models.images.archive import read_archive
 from idunno.models.kinds.launch import Launch
 from idunno.planner.builds.plans import ContainerPlan
 from idunno.planner.builds.versions import recorded_flags
+from idunno.planner.projects.survey import in_this_survey, surveying
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import VERSIONS, ByModel
 
@@ -27,7 +28,8 @@ async def compare_container(
     client: Base, resolved: Resolved, request: DeployRequest, stored: StoredModel | None
 ) -> tuple[str, bool]:
     """The fingerprint that the version would get, and whether `stored` is that version."""
-    plan = await in_thread(container_plan, resolved.path, request)
+    with surveying():
+        plan = await in_thread(in_this_survey(container_plan), resolved.path, request)
     launch = Launch() if stored is None else (await stored_run_files(client, stored)).launch
     of_image = await _image_fingerprint(plan, stored.needs.container if stored else "")
     is_serving = False

@@ -55,6 +55,12 @@ def walk(node: ast.AST) -> list[ast.AST]:
     return [node, *chain.from_iterable(_levels_below(node))]
 
 
+def nodes_of(scope: ast.AST, *types: type[N]) -> list[N]:
+    """Those of `walk` that have one of these exact types."""
+    wanted = set(types)
+    return cast("list[N]", [node for node in walk(scope) if type(node) in wanted])
+
+
 @per_node
 def _levels_below(node: ast.AST) -> list[list[ast.AST]]:
     levels = [_children([node])]

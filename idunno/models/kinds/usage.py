@@ -181,13 +181,15 @@ class FileNames:
     def __init__(self, names: Collection[str]) -> None:
         self._names = names
         self._text = "\0".join(names)
-        self._characters = set(self._text)
+        self._characters = {*self._text, *"*?/"}
         self._containing: dict[str, list[str]] = {}
 
     def matching(self, path: str) -> list[str]:
         """The files that the pattern names, or that are in a folder that it names."""
+        if "[" not in path and not self._characters.issuperset(path):
+            return []
         parts = [part.strip("/") for part in _WILDCARD.split(path)]
-        if not (all(map(self._characters.issuperset, parts)) and all(map(self._with_part, parts))):
+        if not all(map(self._with_part, parts)):
             return []
         names = min(map(self._with_part, parts), key=len)
         for part in parts:  # a pattern's compilation takes far longer

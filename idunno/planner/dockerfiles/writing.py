@@ -219,7 +219,7 @@ def _differences(project: Project, serving: Serving) -> Iterator[Finding]:
             yield from RunSettings(other).unapplied()
     for name in serving.modules:
         text = folder.text(name)
-        if re.search(r"\bbentoml\.(\w+\.(get|load_model)|models\.BentoModel)\(", text):
+        if "bentoml." in text and re.search(r"\bbentoml\.(\w+\.(get|load_model)|models\.BentoModel)\(", text):
             yield Finding.plain(
                 "the image lacks BentoML's model store: load the model from a file of the project", name
             )

@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.code_paths import UNKNOWN
-from idunno.models.kinds.syntax_trees import tree_of, walk
+from idunno.models.kinds.survey_cache import Section
+from idunno.models.kinds.syntax_trees import N, nodes_of, per_node, tree_of, walk
 from idunno.planner.needs import config_files
 from idunno.planner.needs.values import AppValues, argument_of
 from idunno.planner.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
@@ -22,6 +23,7 @@ from idunno.planner.starts.python_code import is_main_test
 
 BY_FILE: Final = "<project>"
 """Stands for the project's folder in a path that begins with `__file__`."""
+_CODES: Final[Section[Code]] = Section(size_max=4)
 _AT_START: Final = re.compile(r"startup|before_first_request|cli\.command")
 """The decorators of functions that no request runs."""
 
@@ -57,14 +59,15 @@ class Code:
     ) -> None:
         self.trees = {name: _as_run(tree, is_main=name in scripts) for name, tree in trees.items()}
         self.files, self._variables = files, variables
-        self.origins = {name: dict(_origins(tree)) for name, tree in self.trees.items()}
+        self.origins = {name: _origins(tree) for name, tree in self.trees.items()}
 
     @classmethod
     def in_folder(cls, folder: Folder, modules: Sequence[str], variables: Mapping[str, str]) -> Code:
         """`modules` begins with the app's. Without them, all but the tests count."""
         every = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
         trees = {name: folder.any_tree(name) for name in modules or every}
-        return cls(trees, folder.files, modules[:1] or every, variables)
+        key = folder, tuple(modules), tuple(variables.items())
+        return _CODES.get(key, lambda: cls(trees, folder.files, modules[:1] or every, variables))
 
     @classmethod
     def of_version(cls, found: FoundModel, variables: Mapping[str, str]) -> Code:
@@ -82,8 +85,8 @@ class Code:
 
     def calls(self, pattern: str) -> list[Call]:
         """Those whose whole name matches."""
-        matches = re.compile(pattern).fullmatch
-        return [call for call in self._calls if matches(call.name)]
+        names = set(filter(re.compile(pattern).fullmatch, self._called_names))
+        return [call for call in self._calls if call.name in names] if names else []
 
     def later_calls(self, pattern: str) -> list[Call]:
         """Those that a request may make."""
@@ -109,6 +112,9 @@ class Code:
         """Whether a path in this module leads to a file or folder of the project."""
         return any(joined(place, path) in self._names for place in parents(module))
 
+    def _nodes_of(self, *types: type[N]) -> list[N]:
+        return [node for tree in self.trees.values() for node in nodes_of(tree, *types)]
+
     @cached_property
     def _names(self) -> set[str]:
         folders = set(map(posixpath.dirname, self.files))
@@ -118,15 +124,16 @@ class Code:
     def _at_start(self) -> set[ast.AST]:
         """The nodes that run once: outside of functions, or in those that only such nodes call.
         Streamlit runs its whole script for each request."""
-        functions = [node for node in self.nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+        functions: list[ast.FunctionDef | ast.AsyncFunctionDef] = self._nodes_of(ast.FunctionDef, ast.AsyncFunctionDef)
         scripts = [self.trees[name] for name in self.importers("streamlit")]
-        lambdas = [node for node in self.nodes if isinstance(node, ast.Lambda)]
+        lambdas = self._nodes_of(ast.Lambda)
         early = set(self.nodes).difference(*map(walk, [*functions, *lambdas, *scripts]))
         called = {call.node.func for call in self._calls}
         uses = defaultdict[str, set[ast.AST]](set)
-        for node in self.nodes:
-            if isinstance(node, ast.Name | ast.Attribute):
-                uses[dotted(node).rpartition(".")[2]].add(node)
+        for name in self._nodes_of(ast.Name):
+            uses[name.id].add(name)
+        for attribute in self._nodes_of(ast.Attribute):
+            uses[attribute.attr].add(attribute)
         for function in [*reversed(functions), *functions]:  # a caller may come before or after it
             its = uses[function.name]
             if _is_start_hook(function) or (its and its <= called and its <= early and not function.decorator_list):
@@ -139,7 +146,7 @@ class Code:
 
     @cached_property
     def _paths(self) -> AppValues:
-        texts = (node.value for node in self.nodes if isinstance(node, ast.Constant) and isinstance(node.value, str))
+        texts = (node.value for node in self._nodes_of(ast.Constant) if isinstance(node.value, str))
         named = {posixpath.basename(text) for text in texts if text.endswith(config_files.SUFFIXES)}
         paths = [path for path in self.files.values() if path.name in named][: config_files.FILES_MAX]
         entries = [entry for path in paths for entry in config_files.entries_in(path)]
@@ -147,14 +154,11 @@ class Code:
 
     @cached_property
     def _calls(self) -> list[Call]:
-        found = []
-        for file, tree in self.trees.items():
-            nodes = [node for node in walk(tree) if isinstance(node, ast.Call)]
-            for node in sorted(nodes, key=lambda one: one.lineno):
-                first, dot, rest = dotted(node.func).partition(".")
-                origin = self.origins[file].get(first)
-                found.append(Call(file, node, f"{origin.name if origin else first}{dot}{rest}"))
-        return found
+        return [Call(file, node, name) for file, tree in self.trees.items() for node, name in _named_calls(tree)]
+
+    @cached_property
+    def _called_names(self) -> set[str]:
+        return {call.name for call in self._calls}
 
 
 def dotted(node: ast.expr) -> str:
@@ -190,8 +194,23 @@ def _as_run(tree: ast.Module, *, is_main: bool) -> ast.Module:
     return ast.Module(body, [])
 
 
-def _origins(tree: ast.Module) -> Iterator[tuple[str, Origin]]:
-    for node in walk(tree):
+@per_node
+def _named_calls(tree: ast.Module) -> list[tuple[ast.Call, str]]:
+    found, origins = [], _origins(tree)
+    for node in sorted(nodes_of(tree, ast.Call), key=lambda one: one.lineno):
+        first, dot, rest = dotted(node.func).partition(".")
+        origin = origins.get(first)
+        found.append((node, f"{origin.name if origin else first}{dot}{rest}"))
+    return found
+
+
+@per_node
+def _origins(tree: ast.Module) -> dict[str, Origin]:
+    return dict(_imported_names(tree))
+
+
+def _imported_names(tree: ast.Module) -> Iterator[tuple[str, Origin]]:
+    for node in nodes_of(tree, ast.Import, ast.ImportFrom):
         if isinstance(node, ast.Import):
             for one in node.names:
                 name = one.name if one.asname else one.name.partition(".")[0]

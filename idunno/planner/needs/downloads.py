@@ -10,6 +10,7 @@ from itertools import islice, product
 from typing import Final, NamedTuple
 
 from idunno.base.text import one_line
+from idunno.models.kinds.syntax_trees import nodes_of
 from idunno.planner.needs.code import BY_FILE, Call, Code, dotted
 
 DOWNLOADS_MAX: Final = 50
@@ -179,7 +180,7 @@ def _literals(code: Code, file: str, node: ast.expr) -> list[str]:
 
 def _assigned(tree: ast.Module, name: str) -> list[ast.expr]:
     """The value of a variable, if it is set only once."""
-    assignments = (one for one in ast.walk(tree) if isinstance(one, ast.Assign))
+    assignments = nodes_of(tree, ast.Assign)
     values = [one.value for one in assignments if name and dotted(one.targets[0]) == name]
     return values if len(values) == 1 else []
 

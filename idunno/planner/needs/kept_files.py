@@ -15,6 +15,7 @@ from idunno.models.hosted.changed_files import is_data
 from idunno.models.hosted.companions import has_companions
 from idunno.models.hosted.volumes import check_volume, normal_path
 from idunno.models.kinds.code_paths import UNKNOWN
+from idunno.models.kinds.syntax_trees import nodes_of
 from idunno.planner.needs.code import BY_FILE, Call, Code
 from idunno.planner.projects.folder import joined
 
@@ -106,7 +107,7 @@ def _databases(code: Code) -> Iterator[KeptPath]:
         for path in code.strings(call.argument(0, "database")):
             yield KeptPath(path, call.file, needs_folder=call.name == "duckdb.connect")
     for file, tree in code.trees.items():
-        texts = (node for node in ast.walk(tree) if isinstance(node, ast.Constant | ast.JoinedStr | ast.BinOp))
+        texts = nodes_of(tree, ast.Constant, ast.JoinedStr, ast.BinOp)
         for url in (found for node in texts for text in code.strings(node) if (found := _FILE_URL.match(text))):
             is_duckdb = url[0].startswith("duckdb")
             is_in_instance = not is_duckdb and code.importers("flask_sqlalchemy") and not code.has(url[1], file)

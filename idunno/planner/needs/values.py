@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import Final
 
 from idunno.models.kinds.code_paths import UNKNOWN, CodePaths
@@ -25,7 +26,11 @@ class AppValues(CodePaths):
 
     def _is_entry_point(self, function: str) -> bool:
         """An app may have a `load` that it calls itself."""
-        return super()._is_entry_point(function) and not any(_keys(one.func) == (function,) for one in self._calls)
+        return super()._is_entry_point(function) and function not in self._called_directly
+
+    @cached_property
+    def _called_directly(self) -> set[str]:
+        return {call.func.id for call in self._calls if isinstance(call.func, ast.Name)}
 
     def _record(self, node: ast.AST) -> None:
         super()._record(node)

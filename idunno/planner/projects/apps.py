@@ -14,7 +14,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import head
-from idunno.models.kinds.syntax_trees import walk
+from idunno.models.kinds.syntax_trees import nodes_of, walk
 from idunno.planner.projects import scripts
 from idunno.planner.projects.commands import Command, commands_in
 from idunno.planner.projects.folder import TESTS, TEXT_BYTES_MAX, Folder, joined
@@ -116,17 +116,23 @@ def likeliest(folder: Folder, apps: Sequence[App]) -> list[App]:
         ),
         lambda app: not ASIDE.search(app.file),
         lambda app: app.command or not any(set(modules[app.file]) < set(modules[other.file]) for other in apps),
-        lambda app: any(_PREDICTS.search(folder.text(name)) for name in modules[app.file]),
+        lambda app: any(_predicts(folder, name) for name in modules[app.file]),
         lambda app: app.command,
         lambda app: not app.is_imported,
     ]
     for sign in signs:
-        apps = list(filter(sign, apps)) or apps
+        if len(apps) > 1:
+            apps = list(filter(sign, apps)) or apps
     are_apart = len({app.file for app in apps}) == len(apps) > 1
     # As with app.py and its copy application.py, or a wsgi.py and a run.py of one factory.
     if are_apart and len({_behaviour(folder, app, modules[app.file]) for app in apps}) == 1:
         return [min(apps, key=lambda app: (*_STARTS, stem := PurePosixPath(app.file).stem).index(stem))]
     return list(apps)
+
+
+@per_folder
+def _predicts(folder: Folder, module: str) -> bool:
+    return bool(_PREDICTS.search(folder.text(module)))
 
 
 def named(folder: Folder, apps: Sequence[App], web: str) -> list[App]:
@@ -149,7 +155,8 @@ def named(folder: Folder, apps: Sequence[App], web: str) -> list[App]:
 def json_routes(folder: Folder, modules: Sequence[str]) -> list[str]:
     """The POST routes that seem to take JSON, as far as their whole path is visible."""
     routes = []
-    has_prefix = any(re.search(r"\b(url_)?prefix\s*=|\.mount\((?!.*Static)", folder.text(name)) for name in modules)
+    texts = (text for text in map(folder.text, modules) if "prefix" in text or ".mount(" in text)
+    has_prefix = any(re.search(r"\b(url_)?prefix\s*=|\.mount\((?!.*Static)", text) for text in texts)
     for function in (one for name in modules[: 1 if has_prefix else None] for one in _functions(folder.tree(name))):
         for decorator in function.decorator_list:
             match decorator:
@@ -250,7 +257,7 @@ def _statements(scope: ast.AST) -> Iterator[ast.AST]:
 
 
 def _functions(tree: ast.Module) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
-    return [node for node in walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    return nodes_of(tree, ast.FunctionDef, ast.AsyncFunctionDef)
 
 
 def _dotted(node: ast.AST) -> str:

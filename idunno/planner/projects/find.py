@@ -413,4 +413,4 @@ def _may_read(folder: Folder, modules: Sequence[str], env_file: str) -> bool:
         return True
     code = "".join(map(folder.text, modules)).upper()  # pydantic's settings ignore case
     names = re.findall(r"(?m)^\s*(?:export )?(\w+)\s*=", folder.text(env_file))
-    return bool(_READS_ENV_FILE.search(code)) or any(re.search(rf"\b{name.upper()}\b", code) for name in names)
+    return bool(_READS_ENV_FILE.search(code)) or not set(map(str.upper, names)).isdisjoint(re.findall(r"\w+", code))

@@ -139,7 +139,9 @@ class Folder:
 
     def module(self, path: str) -> str:
         """The file of the module a/b; "" if there is none."""
-        return next((name for name in (joined(path, "__init__.py"), f"{path}.py") if name in self.files), "")
+        if (package := joined(path, "__init__.py")) in self.files:
+            return package
+        return f"{path}.py" if f"{path}.py" in self.files else ""
 
     def imported(self, entry: str) -> tuple[list[str], list[Import]]:
         """The modules that importing `entry` runs, and the imports among them."""
@@ -194,6 +196,7 @@ def folder_at(root: Path) -> Folder:
     return _FOLDERS.get(root, lambda: Folder(root))
 
 
+@lru_cache(maxsize=4096)
 def joined(*parts: str) -> str:
     """A normalised name, which is "" for the project's own folder."""
     path = posixpath.normpath(posixpath.join(*parts))

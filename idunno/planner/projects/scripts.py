@@ -19,6 +19,7 @@ _IMPORTS_BY_NAME: Final = (
 )
 _DOTTED: Final = re.compile(r"([A-Za-z_][\w.-]{0,200})(:[\w.]+)?")
 _HAS_RUN: Final = re.compile(r"(?m)^\s*(from|import) .*\b(\w*flask\w*|bottle|quart|connexion)\b")
+_LAUNCHES: Final = re.compile(r"\b(run\w*|serve\w*|\w+server|listen)\(")
 _ANY_SERVER: Final = re.compile(
     r"(?i)app\w*\.run\b|\b(run\w*|serve|\w*server)\(.{0,80}\b(app|host|port)|\b(serve_forever|listen)\(|\b(uvi|guni)corn\b\S"
     r"|\b(system|popen|run|call|exec\w*)\(.{0,20}\bgunicorn\b"
@@ -115,8 +116,12 @@ def launchers(folder: Folder) -> list[str]:
 @per_folder
 def possible_launchers(folder: Folder) -> list[str]:
     names = (name for name in folder.files if name.endswith(".py") and not TESTS.search(name))
-    signs = re.compile(r"(?i)\b(run\w*|serve\w*|\w+server|listen)\(")
-    return [name for name in names if name.endswith("__main__.py") or signs.search(folder.text(name))]
+    return [name for name in names if name.endswith("__main__.py") or _may_launch(folder.text(name))]
+
+
+def _may_launch(text: str) -> bool:
+    lines = (line for line in text.lower().splitlines() if "run" in line or "serve" in line or "listen" in line)
+    return any(map(_LAUNCHES.search, lines))
 
 
 @per_folder

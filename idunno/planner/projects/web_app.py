@@ -21,6 +21,7 @@ from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GUNICORN, RUNSERVER, START_SINCE, Launch, Start
+from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.usage import used_files
 from idunno.models.known.credentials import redacted
 from idunno.planner.packages.choosing import LISTS
@@ -37,6 +38,7 @@ from idunno.planner.starts.servers import PYTHON
 
 _MODEL: Final = re.compile(r"(?i)[^*]*\w\.(pkl|pickle|joblib|sav|bin|skops|onnx|pth?|h5|hdf5|keras|cbm|ubj|bst|tflite)")
 _ENV_FILE: Final = re.compile(r"\.env(\.prod\w*)?$")
+_MARKED: Final = Section[CodePaths](size_max=2)
 _BY_FILE: Final = "<project>"
 """Marks the paths that begin with `__file__`, which do not depend on the working directory."""
 
@@ -114,7 +116,8 @@ def launch_of(declared: Declarations, env: Mapping[str, str]) -> tuple[Launch, l
 
 
 def _marked(folder: Folder, modules: Sequence[str]) -> CodePaths:
-    return CodePaths({f"{_BY_FILE}/{name}": folder.tree(name) for name in modules})
+    trees = {f"{_BY_FILE}/{name}": folder.tree(name) for name in modules}
+    return _MARKED.get((folder, *modules), lambda: CodePaths(trees))
 
 
 def _entries(declared: Declarations) -> list[str]:
@@ -255,8 +258,8 @@ def _missing_model(folder: Folder, path: str, modules: Sequence[str]) -> str:
     if there := [name for name in folder.files if posixpath.basename(name) == base]:
         return f"the app names {path}, but the file is {there[0]}: a worker has only the project's own paths"
     scripts = [name for name in folder.files if name.endswith((".py", ".ipynb")) and not TESTS.search(name)]
-    savers = [name for name in scripts if re.search(r"dump\(|save\w*\(|\.fit\(", folder.text(name))]
-    writers = [name for name in savers if "train" in name or (base in folder.text(name) and name not in modules)]
+    related = [name for name in scripts if "train" in name or (base in folder.text(name) and name not in modules)]
+    writers = [name for name in related if re.search(r"dump\(|save\w*\(|\.fit\(", folder.text(name))]
     writers.sort(key=lambda name: (name in modules, base not in folder.text(name), not name.endswith(".py")))
     how = f"run {writers[0]} first, which seems to write it" if writers else "put it there first"
     how = "run `dvc pull` first" if ".dvc/" in folder.skipped else how

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final, TypeGuard
 
-from idunno.models.kinds.syntax_trees import per_node, walk
+from idunno.models.kinds.syntax_trees import nodes_of, per_node, walk
 from idunno.planner.starts.servers import Option
 
 _SERVERS: Final = re.compile(
@@ -15,6 +15,8 @@ _SERVERS: Final = re.compile(
     r"|werkzeug(\.serving)?\.run_simple|wsgiref\.simple_server\.make_server"
 )
 """The calls that runtimes/web/run_calls.py takes an app from, besides an app's own `run`."""
+_STARTERS: Final = {"run", "run_task", "Config", "serve", "create_server", "WSGIServer", "run_simple", "make_server"}
+"""The last names of those calls."""
 _OF_THE_CALL: Final = ("debug", "threads", "threaded", "server", "plugins", "config", "load_dotenv", "shutdown_trigger")
 """The arguments of a run call that take effect when it runs."""
 
@@ -33,13 +35,19 @@ def server_calls(tree: ast.Module, scope: ast.AST, app_names: set[str]) -> Itera
     """The calls in `scope` that start a server. `app_names`: of apps with a `run` method, and of
     their factories."""
     origins = _origins(tree)
-    for call in (one for one in walk(scope) if isinstance(one, ast.Call)):
+    for call in nodes_of(scope, ast.Call):
         # A thread's target is called too.
         for function in (call.func, *(one.value for one in call.keywords if one.arg == "target")):
-            first, dot, rest = ast.unparse(function).partition(".")
+            if isinstance(function, ast.Attribute) and function.attr not in _STARTERS:
+                continue
+            first, dot, rest = _text_of(function).partition(".")
             name = origins.get(first, first if dot else f"{origins.get('*')}.{first}") + dot + rest
             if _SERVERS.fullmatch(name) or _is_own_run(function, call, app_names):
                 yield call if function is call.func else ast.Call(function, [], [])
+
+
+def _text_of(node: ast.expr) -> str:
+    return node.id if isinstance(node, ast.Name) else ast.unparse(node)
 
 
 def _is_own_run(function: ast.expr, call: ast.Call, app_names: set[str]) -> bool:
@@ -119,7 +127,7 @@ def _stored(scope: ast.AST) -> set[str]:
 def _origins(tree: ast.Module) -> dict[str, str]:
     """The full name of each imported name. "*" stands for the module of a star import."""
     origins: dict[str, str] = {}
-    for node in walk(tree):
+    for node in nodes_of(tree, ast.Import, ast.ImportFrom):
         if isinstance(node, ast.Import):
             origins |= {one.asname: one.name for one in node.names if one.asname}
         elif isinstance(node, ast.ImportFrom):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 from contextvars import copy_context
 from pathlib import Path
 from unittest.mock import patch
@@ -10,6 +11,7 @@ import pytest
 
 from idunno import plan_deploy
 from idunno.base.tasks import in_thread
+from idunno.models.kinds import module_index
 from idunno.planner.projects import apps, folder, survey
 from idunno.planner.projects.folder import Folder, folder_at
 from idunno.planner.projects.survey import surveying
@@ -36,10 +38,13 @@ def test_a_dry_run_and_the_plans_of_its_hint_read_once(project: Path) -> None:
         patch.object(Folder, "__init__", autospec=True, side_effect=Folder.__init__) as scans,
         patch.object(Folder, "_read", autospec=True, side_effect=Folder._read) as reads,
         patch.object(recipes, "of_procfile", wraps=recipes.of_procfile) as procfiles,
-        patch.object(folder, "_imports", wraps=folder._imports) as walks,
+        patch.object(ast, "parse", wraps=ast.parse) as parses,
+        patch.object(module_index, "ModuleIndex", wraps=module_index.ModuleIndex) as walks,
     ):
         assert "--container" in plan_deploy("x", project).hint
-    assert (scans.call_count, procfiles.call_count, walks.call_count) == (1, 1, 2)
+    assert scans.call_count == procfiles.call_count == 1
+    assert sum(isinstance(call.args[0], bytes) for call in parses.call_args_list) == 2
+    assert walks.call_count == len({call.args for call in walks.call_args_list})
     assert reads.call_count == len({call.args for call in reads.call_args_list})
 
 
