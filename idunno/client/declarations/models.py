@@ -50,6 +50,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import Start, entry_in
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import IMAGE, archive_in, is_image
+from idunno.planner.projects.survey import surveying
 from idunno.planner.runs.spec import RecordedFlags, RunSpec, run_spec
 from idunno.scheduler.api.applications import (
     STORED_MODEL,
@@ -258,7 +259,8 @@ async def _wanted(
         resolved = Resolved(folder / path)
     request = replace(request, project=project_at(resolved, request, provisions))
     async with AsyncExitStack() as copies:
-        found = await find_files(cluster, resolved, request, Listener(), copies)
+        with surveying():
+            found = await find_files(cluster, resolved, request, Listener(), copies)
         wordings = await _old_wordings(cluster, found, stored) if entry.canary or entry.strict else ()
         fingerprint, *old = await asyncio.to_thread(fingerprints_of_version, found, wordings)
         found = await compat.with_installable_lock(cluster, found)

@@ -29,7 +29,6 @@ from idunno.connectors.registry import connector_of, without_secrets
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import archive_in, is_image
-from idunno.planner.projects.survey import surveying
 from idunno.planner.runs.options import ProjectOptions
 
 _STORED: Final = re.compile(r"(?:sdfs:|idunno://)/*(.*)", re.DOTALL)
@@ -89,8 +88,7 @@ async def fetched(
             path = await fetch_model(client, stored[1], folder, progress)
         else:
             path = await mlflow.download(url, folder, client._deadline(mlflow.STALL_S).total_s, progress)
-        with surveying():
-            found = await asyncio.to_thread(find_project, path, api, choices, project)
+        found = await asyncio.to_thread(find_project, path, api, choices, project)
         yield as_remote(found, path, folder, shown)
 
 

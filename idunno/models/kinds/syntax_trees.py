@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import os
 from collections.abc import Callable, Iterable
 from functools import cache, wraps
 from itertools import chain, zip_longest
@@ -25,7 +24,7 @@ T = TypeVar("T")
 
 def tree_of(path: Path) -> ast.Module:
     """Raises OSError, and as `ast.parse` does."""
-    return _TREES.get(os.path.abspath(path), lambda: ast.parse(path.read_bytes(), path.name), path.stat().st_size)
+    return _TREES.get(path.absolute(), lambda: ast.parse(path.read_bytes(), path.name), path.stat().st_size)
 
 
 def any_tree_of(path: Path) -> ast.Module:
@@ -33,7 +32,7 @@ def any_tree_of(path: Path) -> ast.Module:
     try:
         return tree_of(path)
     except SyntaxError:
-        return _TREES.get((parse_any, os.path.abspath(path)), lambda: parse_any(path.read_bytes()), path.stat().st_size)
+        return _TREES.get((parse_any, path.absolute()), lambda: parse_any(path.read_bytes()), path.stat().st_size)
 
 
 def per_node(function: Callable[[N], T]) -> Callable[[N], T]:

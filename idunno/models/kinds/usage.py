@@ -159,9 +159,9 @@ def _signs(name: str) -> list[bytes]:
     return [b"\x8c%c%b" % (len(module), module), b"c%b\n" % module, b'"__module__": "%b"' % module]
 
 
-def _named_by_code(modules: Mapping[str, ast.Module], files: Collection[str]) -> Iterator[str]:
-    names = FileNames(files)
-    for path in _PATTERNS.get(tuple(modules.items()), lambda: _patterns_in(CodePaths(modules))):
+def _named_by_code(modules: Mapping[str, ast.Module], files: Mapping[str, Path]) -> Iterator[str]:
+    names, key = FileNames(files), tuple((name, files[name]) for name in modules)
+    for path in _PATTERNS.get(key, lambda: _patterns_in(CodePaths(modules))):
         yield from names.matching(path) or names.matching(f"*/{path}")  # its start may be wrong, as after `chdir`
 
 

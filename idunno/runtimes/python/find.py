@@ -27,6 +27,7 @@ from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import Found, Kind, ModelFile
+from idunno.models.kinds.syntax_trees import tree_of
 from idunno.models.kinds.usage import module_files, modules_of, used_files
 
 MODULE: Final = "model.py"
@@ -77,7 +78,7 @@ def _exported_module(folder: Path, entries: set[str]) -> Path | None:
 def parsed(module: Path) -> ast.Module:
     """Raises InvalidArgument."""
     try:
-        return ast.parse(module.read_bytes(), module.name)
+        return tree_of(module)
     except (SyntaxError, ValueError, RecursionError) as error:
         raise InvalidArgument(f"{module} is not valid Python: {error}") from None
 
