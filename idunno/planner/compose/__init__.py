@@ -1,0 +1,1 @@
+"""Reads a project as `docker compose up` does (docs/reference/compose.md)."""
