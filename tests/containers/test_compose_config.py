@@ -14,7 +14,30 @@ from idunno.planner.compose.loading import MAIN_FILES, OVERRIDE_FILES
 from tests.containers.engine import program
 
 SEEDS = 1000 if os.environ.get("IDUNNO_LONG") else 100
-SCALARS = "no on True 3.10 010 08 0x1F 0o17 1_000 22:22 1e3 1e-5 2500000.0 .5 -0 +1 ~ null '' '007' 1.2.3 é".split()
+SCALARS = [
+    "no",
+    "on",
+    "True",
+    "3.10",
+    "010",
+    "08",
+    "0x1F",
+    "0o17",
+    "1_000",
+    "22:22",
+    "1e3",
+    "1e-5",
+    "2500000.0",
+    ".5",
+    "-0",
+    "+1",
+    "~",
+    "null",
+    "''",
+    "'007'",
+    "1.2.3",
+    "é",
+]
 ENV_VALUES = [
     *("", "large", "two words", "x # comment", "x#y", " padded ", "$A", "${D:-none}/$$", "a=b"),
     *("'$A ${B}'", '"$A\\t\\$B"', '"two\nlines"', '"x" # comment', "$$B"),
@@ -78,11 +101,17 @@ class Generator:
             "profiles": self.one("[]", "[cpu]", "[gpu]"),
         }
         lines = [f"  {name}:", f"image: {json.dumps('app' + self.text())}"]
+        if bases and self.random.random() < 0.5:
+            lines.append(f"extends: {self.one(*bases)}")
+            # Compose 5.5 skips an item that an earlier layer has, even if a layer between them has
+            # replaced it. idunno follows the specification, so no third layer repeats one here.
+            keys["environment"] = f"[A={own}, Y={own}$B]"
+            keys["build"] = self.one("./other", f"{{args: [A={own}]}}")
+            if name == "base":
+                keys = {key: text for key, text in keys.items() if key not in ("environment", "build", "volumes")}
         for key in self.some(keys):
             tag = self.one("!reset ", "!override ") if self.random.random() < 0.15 and keys[key] != "null" else ""
             lines.append(f"{key}: {tag}{keys[key]}")
-        if bases and self.random.random() < 0.5:
-            lines.append(f"extends: {self.one(*bases)}")
         return "\n    ".join(lines) + "\n"
 
     def file(self, names: list[str], *bases: str) -> str:

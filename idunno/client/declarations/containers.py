@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from idunno.base.errors import Unavailable
 from idunno.base.tasks import in_thread
@@ -15,10 +16,11 @@ from idunno.client.serving.stored import stored_bytes, stored_run_files
 from idunno.client.sources.provenance import Resolved
 from idunno.features.machines import client as machines
 from idunno.models import model_toml
+from idunno.models.hosted.variables import COMPOSE_BUILD
 from idunno.models.images.archive import read_archive
 from idunno.models.kinds.launch import Launch
 from idunno.planner.builds.plans import ContainerPlan
-from idunno.planner.builds.versions import recorded_flags
+from idunno.planner.builds.versions import container_version, recorded_flags
 from idunno.planner.projects.survey import in_this_survey, surveying
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import VERSIONS, ByModel
@@ -26,23 +28,35 @@ from idunno.scheduler.api.calls import VERSIONS, ByModel
 
 async def compare_container(
     client: Base, resolved: Resolved, request: DeployRequest, stored: StoredModel | None
-) -> tuple[str, bool]:
-    """The fingerprint that the version would get, and whether `stored` is that version."""
+) -> tuple[str, bool, dict[str, str]]:
+    """The fingerprint that the version would get, whether `stored` is that version, and its secrets
+    as in FoundModel."""
     with surveying():
         plan = await in_thread(in_this_survey(container_plan), resolved.path, request)
     launch = Launch() if stored is None else (await stored_run_files(client, stored)).launch
     of_image = await _image_fingerprint(plan, stored.needs.container if stored else "")
+    secrets = dict((await in_thread(container_version, plan, None)).secrets)
     is_serving = False
     if stored is not None and launch.container is not None:
         if not of_image and await _source_of(client, stored) == resolved.source:
             of_image = launch.container.fingerprint
+        if await _has_released_digest(plan, launch.container.fingerprint):
+            of_image = launch.container.fingerprint
+            del secrets[COMPOSE_BUILD]
         wanted = of_image, recorded_flags(plan), plan.options.route, dict(plan.options.env)
         is_same_start = wanted == (launch.container.fingerprint, launch.container.flags, launch.route, launch.env)
         is_serving = is_same_start and await _has_files(client, stored, plan)
     if not is_serving:  # so that `apply` fails before its first change
         needs = stated_needs(plan, request).before(machines.NOTHING)
         await machines.container_architecture(client, request.model, needs)
-    return await in_thread(version_fingerprint, plan, of_image), is_serving
+    return await in_thread(version_fingerprint, plan, of_image), is_serving, secrets
+
+
+async def _has_released_digest(plan: ContainerPlan, fingerprint: str) -> bool:
+    """Whether release 0.6.0 has built these sources with the same private arguments."""
+    if plan.build is None or not plan.build.inputs.of_compose:
+        return False
+    return fingerprint == await in_thread(partial(plan.build.digest, as_released=True))
 
 
 async def _image_fingerprint(plan: ContainerPlan, architecture: str) -> str:

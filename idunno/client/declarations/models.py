@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -21,7 +21,7 @@ from idunno.client.declarations.cluster_file import ModelEntry
 from idunno.client.declarations.current import entry_with
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.deploy.container_choice import choose_container
-from idunno.client.deploy.finding import NO_PROJECT, find_files, project_at
+from idunno.client.deploy.finding import NO_PROJECT, find_files, project_at, with_locality
 from idunno.client.deploy.request import DeployRequest, Listener, Rollout
 from idunno.client.deploy.steps import run_deploy
 from idunno.client.fetching.planning import check_can_fetch, export_at
@@ -40,7 +40,7 @@ from idunno.client.sources.provenance import (
 )
 from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
-from idunno.features.secrets.client.deploying import Provisions, provisions_of
+from idunno.features.secrets.client.deploying import Provisions, provisions_of, with_secrets
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.needs import Needs
 from idunno.models.hosted.replication import WorkerCounts
@@ -70,6 +70,7 @@ class Wanted(NamedTuple):
     is_serving: bool = False  # by its files, so also if it was deployed without a fingerprint
     is_container: bool = False
     old_fingerprints: Sequence[str] = ()  # those that release 0.6.0 may have recorded for it
+    secrets: Mapping[str, str] = {}  # as in FoundModel
 
 
 async def model_steps(
@@ -92,13 +93,14 @@ async def model_steps(
         return _steps_without_path(cluster, name, entry, stored)
     if entry.canary or entry.strict:
         await cluster._check_upgraded(7, "a file with canary or strict")
-    request = _request(name, entry, folder, keep_owner=keep_owner)
+    request = with_locality(cluster, _request(name, entry, folder, keep_owner=keep_owner))
     if request.project.fetches:  # before the first change
         await check_can_fetch(cluster, request.project, is_unattended=False)
     config = await config_of(cluster, name) if entry.config is None else entry.config  # as the deploy will find it
     provisions = await provisions_of(cluster, name, request.project, request.secrets, request.ports, config)
     wanted = await _wanted(cluster, entry, request, provisions, folder, stored)
     resolved, is_serving = wanted.resolved, wanted.is_serving
+    provisions = await with_secrets(cluster, name, provisions, wanted.secrets)
     alias = resolved.followed
     provisions.check_source(resolved.source, alias)
     shown = f"{alias} ({resolved.source})" if alias else entry.path
@@ -236,8 +238,8 @@ async def _wanted(
 
         resolved = await sources.resolve(cluster, place)
         request = replace(request, project=project_at(resolved, request, provisions))
-        fingerprint, is_serving = await compare_container(cluster, resolved, request, stored)
-        return Wanted(resolved, fingerprint, is_serving, is_container=True)
+        fingerprint, is_serving, secrets = await compare_container(cluster, resolved, request, stored)
+        return Wanted(resolved, fingerprint, is_serving, is_container=True, secrets=secrets)
     if (source := source_of(entry.path)) is not None:
         project.refuse_for(NO_PROJECT)
         before = await origin_of_version(cluster, stored)
@@ -264,7 +266,8 @@ async def _wanted(
         wordings = await _old_wordings(cluster, found, stored) if entry.canary or entry.strict else ()
         fingerprint, *old = await asyncio.to_thread(fingerprints_of_version, found, wordings)
         found = await compat.with_installable_lock(cluster, found)
-        return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored), old_fingerprints=old)
+        is_serving = await _is_version(cluster, found, stored)
+        return Wanted(resolved, fingerprint, is_serving, old_fingerprints=old, secrets=found.secrets)
 
 
 async def _old_wordings(cluster: Client, found: FoundModel, stored: StoredModel | None) -> set[tuple[str, ...]]:

@@ -22,6 +22,7 @@ from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
+from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import GPU, StatedNeeds
 from idunno.models.hosted.web import WEB
@@ -103,7 +104,9 @@ async def find_container(
 async def _dropped_flags(client: Base, plan: ContainerPlan, request: DeployRequest) -> list[Dropped]:
     """They are known before a build, which may take long, or fail for the lack of one."""
     found = await in_thread(container_version, plan, None)
-    flags = RecordedFlags(plan.options.access, request.needs, request.counts)
+    given = plan.options.access
+    access = Access(given.secrets, given.ports, (*given.env_file, *found.secrets))
+    flags = RecordedFlags(access, request.needs, request.counts)
     spec = await in_thread(run_spec, WEB, found.run_files, flags, plan.options.config)
     return await find_dropped(client, await serving_version(client, request.model), found, spec, None)
 

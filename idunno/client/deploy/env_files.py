@@ -9,10 +9,10 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
-from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
+from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.supplied import names_in
 from idunno.scheduler.api.applications import StoredModel
 

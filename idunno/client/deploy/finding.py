@@ -56,6 +56,12 @@ class Source:
         return not self.resolved.inherits_needs
 
 
+def with_locality(client: Base, request: DeployRequest) -> DeployRequest:
+    """Marks a project that a node deploys for somebody else."""
+    is_unattended = isinstance(request.path, Resolved) and request.path.is_unattended
+    return replace(request, project=replace(request.project, is_local=client._may_build and not is_unattended))
+
+
 async def find_source(
     client: Base, request: DeployRequest, provisions: Provisions, listener: Listener, copies: AsyncExitStack
 ) -> Source:
@@ -107,6 +113,7 @@ def project_at(resolved: Resolved, request: DeployRequest, provisions: Provision
         access=provisions.access,
         config=provisions.config,
         kept_files=provisions.kept_files,
+        is_local=request.project.is_local and not sources.is_remote(resolved.path),
     )
 
 

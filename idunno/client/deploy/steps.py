@@ -10,13 +10,14 @@ from idunno.client.deploy.announcing import announce_plan
 from idunno.client.deploy.checking import check_arguments, check_ports, check_request
 from idunno.client.deploy.dropping import keep_options
 from idunno.client.deploy.fetched import add_fetched
-from idunno.client.deploy.finding import find_source
+from idunno.client.deploy.finding import find_source, with_locality
 from idunno.client.deploy.hint import Hint, hinting, warn_of_needs
 from idunno.client.deploy.planning import plan_version
 from idunno.client.deploy.reporting import report_version
 from idunno.client.deploy.request import DeployRequest, Listener
 from idunno.client.deploy.submitting import attach_reference, submit_version, upload_files
 from idunno.client.deploy.waiting import await_version
+from idunno.features.secrets.client.deploying import with_secrets
 from idunno.planner.projects.survey import surveying
 from idunno.scheduler.api.calls import ModelInfo
 
@@ -24,6 +25,7 @@ from idunno.scheduler.api.calls import ModelInfo
 async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
     check_arguments(request)
+    request = with_locality(client, request)
     with surveying():
         request, kept = await keep_options(client, request)
         if kept:
@@ -39,6 +41,8 @@ async def _steps(client: Base, request: DeployRequest, listener: Listener, hint:
     hint.set_config(checked.provisions.config)
     async with AsyncExitStack() as copies:  # downloads and saved objects, which the upload reads
         source = await find_source(client, request, checked.provisions, listener, copies)
+        provisions = await with_secrets(client, request.model, checked.provisions, source.found.secrets)
+        checked = checked._replace(provisions=provisions)
         await check_ports(client, request, checked.provisions.config, source.found, hint)
         if request.project.fetches:  # that start may fail for what else is lacking
             await warn_of_needs(hint, source.found, listener)

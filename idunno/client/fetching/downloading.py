@@ -55,7 +55,9 @@ class Fetch:
         self._has_script = project.framework == "Streamlit"
         self._is_warmed = bool(project.options.warm or project.found.run_files.toml.example)
         self._rules = project.rules()
-        self._variables = start_variables(project.spec, project.options.env_file, os.environ, self._requests)
+        self._variables = start_variables(
+            project.spec, project.options.env_file, os.environ, self._requests, project.found.secrets
+        )
         self._certificates = user_certificates(os.environ)
         self._output = deque[str](maxlen=LINES_KEPT)
 

@@ -14,11 +14,11 @@ from urllib.parse import quote
 from idunno.base.errors import InvalidArgument
 from idunno.base.installing.certificates import system_ca_file
 from idunno.client.fetching.start import CERTIFICATE_VARIABLES
-from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.fetched.warm import WarmRequest
 from idunno.models.hosted.downloads import ONLINE_VARIABLES
 from idunno.models.known.credentials import is_credential
 from idunno.planner.dockerfiles.index_access import credentials_in
+from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.spec import RunSpec
 
 RARE_CHARS: Final = 8
@@ -49,7 +49,11 @@ class StartVariables:
 
 
 def start_variables(
-    spec: RunSpec, env_file: Path | None, environment: Mapping[str, str], requests: Sequence[WarmRequest] = ()
+    spec: RunSpec,
+    env_file: Path | None,
+    environment: Mapping[str, str],
+    requests: Sequence[WarmRequest] = (),
+    of_compose: Mapping[str, str] | None = None,
 ) -> StartVariables:
     """No client can read a cluster's secrets, so those of `--secret` come from `environment`.
     Raises InvalidArgument, OSError."""
@@ -57,6 +61,7 @@ def start_variables(
     of_user = {name: value for name, value in environment.items() if _OF_THE_USER.fullmatch(name)}
     in_file = read_env_file(env_file) if env_file else {}
     in_file = {name: value for name, value in in_file.items() if name in access.env_file}
+    in_file.update(of_compose or {})
     named = {name: environment[name] for name in access.secrets if name in environment}
     values = {**of_user, **spec.variables, **in_file, **named, **ONLINE_VARIABLES}
 

@@ -20,6 +20,13 @@ _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,127}")
 _RESERVED: Final = re.compile(r"HOME|TMPDIR|IDUNNO_.*")
 READ_AT_START: Final = re.compile(r"LD_.*|PYTHON(PATH|HOME|HASHSEED|UTF8)|(OMP|MKL|OPENBLAS)_NUM_THREADS")
 """The interpreter or NumPy has read these before a model's variables are set."""
+COMPOSE_COMMAND: Final = "COMPOSE_SERVICE_COMMAND"
+COMPOSE_BUILD: Final = "COMPOSE_BUILD_DIGEST"
+"""The secrets of a version whose command or build arguments have private values."""
+
+
+def is_settable(name: str) -> bool:
+    return bool(_NAME.fullmatch(name)) and not _RESERVED.fullmatch(name)
 
 
 def check_name(name: str) -> str:

@@ -85,6 +85,8 @@ class FoundModel:
     installed_lists: Mapping[str, str] = field(default_factory=dict)
     """The package lists that an app's own build installs, each with the file that says so."""
     unused_env_file: Path | None = None
+    secrets: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The private values of its Compose service. They are sealed with those of `--env-file`."""
     image: SavedImage | None = None
     """Of a version that runs in a container. It is stored beside `files`."""
     fetched: FetchedFiles | None = None

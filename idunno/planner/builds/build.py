@@ -14,14 +14,16 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.planner.builds.build_inputs import BuildInputs, build_inputs, check_inputs, input_warnings
+from idunno.planner.builds.builder import origin_of
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.here_documents import HERE_DOCUMENT, without_here_documents
 from idunno.planner.builds.own_build import OwnBuild, own_build
 from idunno.planner.builds.selection import Selection
 from idunno.planner.dockerfiles.writing import WrittenDockerfile, write_dockerfile
-from idunno.planner.projects.commands import on_its_image
 from idunno.planner.projects.folder import HIDDEN
+from idunno.planner.projects.services import on_its_image
 from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.private_values import as_digested
 from idunno.planner.starts.programs import installed_lists
 from idunno.planner.starts.recipes import Dockerfile, Recipe, of_all_stages, of_dockerfile
 from idunno.planner.starts.shell import lines_of
@@ -59,7 +61,7 @@ class Build:
         if self.written is not None:
             yield from self.written.notes
         else:
-            service = f", as {project.service.source} says" if project.service else ""
+            service = f", {origin_of(project.service)}" if project.service else ""
             yield f"the image is built by {project.folder.root / project.dockerfile} from {self.context.root}/{service}"
             if large := self._resent_with_code():
                 yield f"`COPY .` makes every change of code send {large} again: see `idunno docs containers`"
@@ -97,10 +99,12 @@ class Build:
         """What declares how its container runs; an empty one if nothing does."""
         return self.written.serving.recipe if self.written else self.project.service or Recipe("", "service")
 
-    def digest(self) -> str:
-        """The same for the same sources, whatever their bases are now. Raises OSError."""
-        service = self.project.service or Recipe("", "service")
-        choices = self.inputs.target, self.inputs.arguments, service.entrypoint, service.command
+    def digest(self, *, as_released: bool = False) -> str:
+        """The same for the same sources, whatever their bases are now. It is public, so it lacks
+        Compose's private arguments, unless it is `as_released` in 0.6.0. Raises OSError."""
+        entrypoint, command = as_digested(self.project.service or Recipe("", "service"))
+        hidden = {} if as_released else dict.fromkeys(self.inputs.of_compose)
+        choices = self.inputs.target, {**self.inputs.arguments, **hidden}, entrypoint, command
         text = self.written.portable_text if self.written else self.text
         settings = self.service.run_settings.items()  # the context may lack their file
         return blake3(ascii((text, choices, self.context.digest(), *settings)).encode()).hexdigest(16)

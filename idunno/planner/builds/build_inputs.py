@@ -12,6 +12,7 @@ from idunno.base.ids import without_login
 from idunno.base.text import some_of
 from idunno.models.known.credentials import is_credential
 from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.private_values import private_arguments
 from idunno.planner.starts.recipes import Dockerfile, Recipe
 
 MASK: Final = "***"
@@ -31,6 +32,7 @@ class BuildInputs:
     target: str = ""
     arguments: Mapping[str, str] = field(default_factory=dict, repr=False)
     private: tuple[str, ...] = ()  # the names of those whose values no output may have
+    of_compose: Mapping[str, str] = field(default_factory=dict, repr=False)  # those from its env files or the shell
 
     def flags(self, text: str) -> list[str]:
         """For the Dockerfile `text`. Podman, unlike Docker, minds the case of a target."""
@@ -58,7 +60,9 @@ class BuildInputs:
 def build_inputs(service: Recipe | None, options: ProjectOptions) -> BuildInputs:
     service, given = service or Recipe("", "service"), _given_values(options)
     private = tuple(name for name in given if name not in options.public_build_args)
-    return BuildInputs(options.target or service.build_target, service.build_arguments | given, private)
+    of_compose = {name: value for name, value in private_arguments(service).items() if name not in given}
+    arguments = service.build_arguments | of_compose | given
+    return BuildInputs(options.target or service.build_target, arguments, (*private, *of_compose), of_compose)
 
 
 def _given_values(options: ProjectOptions) -> dict[str, str]:

@@ -10,14 +10,13 @@ from dataclasses import replace
 from typing import Final
 
 from idunno.models.findings import Finding, Kind, Remedy
-from idunno.models.hosted.variables import expanded
 from idunno.models.images.config import RunConfig
 from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.build import Build
 from idunno.planner.projects.commands import commands_of, file_of
 from idunno.planner.projects.differences import bounded, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.starts import servers
+from idunno.planner.starts import private_values, servers, unapplied
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.run_settings import RunSettings
 from idunno.planner.starts.shell import Words, assignments, lines_of
@@ -38,8 +37,9 @@ class ContainerStart:
         self._service = build.project.service if build else None
         self.settings = RunSettings(build.service if build else Recipe("", "service"))
         self.variables = assignments(config.env or [])
-        self.replacement = self._replacement()  # of ENTRYPOINT and CMD
-        self.command = self.replacement or (*(config.entrypoint or ()), *(config.cmd or ()))
+        declared = self._declared_command()
+        self.replacement, self.secrets = self._with_private_values(declared)  # it replaces ENTRYPOINT and CMD
+        self.command = declared or (*(config.entrypoint or ()), *(config.cmd or ()))
         self._recipe = replace(
             build.recipe if build else Recipe("the image", "image"),
             entrypoint=(),
@@ -85,12 +85,14 @@ class ContainerStart:
         the version's variables."""
         found = [*self._of_image(), *self._of_service(supplied), *self.settings.differences()]
         if self._build is not None:
+            found += unapplied.of_service(self._build.service, {*supplied, *self._options.build_args})
+            found += unapplied.of_build(self._build.service, self._options.build_args)
             found += map(Finding.plain, self._build.project.warnings)
         if self._build is not None and self._build.written is not None:
             found += self._build.written.findings
         return bounded(found)
 
-    def _replacement(self) -> Words:
+    def _declared_command(self) -> Words:
         if self._build is not None and self._build.written is not None:  # its CMD has `--command`
             return ()
         if command := self._options.command:  # an image may have no shell
@@ -99,10 +101,21 @@ class ContainerStart:
         if not (service.entrypoint or service.command or arguments):
             return ()
         words = service.entrypoint if arguments else (*service.entrypoint, *service.command)
-        if not any(re.fullmatch(r"(.*/)?(ba)?sh", word) for word in words):  # a shell expands them itself
-            words = tuple(expanded(word, self._options.env) for word in words)
         words += arguments
-        return words if service.entrypoint else (*(self._config.entrypoint or ()), *words)
+        return words if service.has_entrypoint else (*(self._config.entrypoint or ()), *words)
+
+    def _with_private_values(self, command: Words) -> tuple[Words, dict[str, str]]:
+        """The command that the version stores, and the secrets that Compose gives it."""
+        if (build := self._build) is None:
+            return command, {}
+        service, root, options = build.service, build.project.folder.root, self._options
+        secrets: dict[str, str] = {}
+        if build.written is not None:
+            command, secrets = private_values.written_command(service, build.written.serving.command, root, options)
+        elif not options.command:
+            command, secrets = private_values.container_command(service, command, root, options)
+        secrets |= private_values.secret_of_build(build.inputs.of_compose)
+        return command, private_values.secrets_of_environment(service, options) | secrets
 
     def _steps(self) -> list[Step]:
         shell = Shell(self.variables | self._options.variables, self._script)
@@ -151,8 +164,6 @@ class ContainerStart:
             text = f"the working directory is not {service.workdir}: set WORKDIR in the Dockerfile"
             yield Finding(Kind.SETTING, source, text)
         yield from (self._unmounted(source, volume) for volume in service.volumes)
-        for name in service.companions:
-            yield Finding(Kind.SERVICE, source, f"the service {name} is not started", subject=name)
 
 
 def _unset_variable(source: str, name: str, value: str) -> Finding:

@@ -9,22 +9,19 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
-from idunno.base.ids import without_login
 from idunno.base.text import some_of
 from idunno.models.findings import Refusal
-from idunno.models.hosted.variables import expanded
+from idunno.planner.builds.builder import builder_of, is_built_from
 from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects.commands import recipes_in
-from idunno.planner.projects.folder import Folder, folder_at, joined, parents
+from idunno.planner.projects.folder import Folder, parents
+from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe, of_all_stages
-from idunno.planner.starts.services import recipes_in as services_in
 
 SHOWN_MAX: Final = 8
 _USUAL_NAMES: Final[tuple[str, ...]] = ("Containerfile", "Dockerfile", "dockerfile")
 _TOOLING_FOLDER: Final = re.compile(r"(?i)\.?(docker(files)?|containers?|deploy(ments?)?|build|ci|infra|ops)")
-_MAIN_COMPOSE: Final = re.compile(r"(.*/)?(docker-)?compose\.ya?ml")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +47,11 @@ class OwnBuild:
 
 def own_build(path: Path, options: ProjectOptions) -> OwnBuild:
     """`path`: a folder, or a Dockerfile. Raises InvalidArgument, OSError."""
-    folder = folder_at(path if path.is_dir() else _project_of(path))
+    folder = folder_for(path if path.is_dir() else _project_of(path), options)
     recipes = recipes_in(folder)
     if not path.is_dir():
-        return _build_of(folder, Path(os.path.relpath(path, folder.root)).as_posix(), recipes)
-    builds = [_build_of(folder, name, recipes) for name in _candidates(folder, recipes)]
+        return _build_of(folder, Path(os.path.relpath(path, folder.root)).as_posix(), is_named=True)
+    builds = [_build_of(folder, name, is_named=name not in _USUAL_NAMES) for name in _candidates(folder, recipes)]
     if not builds:
         return OwnBuild(folder)
     if any(name in folder.files for name in LISTS):  # the app is here, and not in nginx/
@@ -84,52 +81,10 @@ def _is_inside(folder: Folder, dockerfile: str) -> bool:
     return os.path.isfile(folder.root / dockerfile)
 
 
-def _build_of(folder: Folder, dockerfile: str, recipes: list[Recipe]) -> OwnBuild:
-    services = [one for one in recipes if one.dockerfile == dockerfile]
-    services = [one for one in services if _MAIN_COMPOSE.fullmatch(one.source)] or services
-    services = [one for one in services if one.has_ports] or services
-    warnings = [
-        f"{one.source}: it is not applied, because it cannot be read ({one.error})" for one in recipes if one.error
-    ]
-    contexts = {one.build_context for one in services}
-    if len(contexts) == 1 and services[0].build_context is not None:
-        directory = joined(services[0].build_context)
-    else:
-        directory = _likely_context(folder, dockerfile)
-    if directory.startswith(("/", "..")):
-        raise InvalidArgument(f"{services[0].source} builds from {directory}, outside the project: deploy that folder")
-    if any(_choices(one) != _choices(services[0]) for one in services):
-        warnings.append(
-            f"{services[0].source}: {len(services)} services use {dockerfile} in different ways, so none of them is "
-            "applied: `--command` sets the server's command"
-        )
-        services = []
-    if not services:
-        return OwnBuild(folder, dockerfile, directory, warnings=tuple(warnings))
-    others = {one.source for one in recipes if one.name and one.name == services[0].name} - {services[0].source}
-    warnings += [f"{source}: it is not applied, only {services[0].source}" for source in sorted(others)]
-    service, unset = _with_arguments(services[0])
-    warnings += [f"{service.source}: the build argument {name} has no value in your environment" for name in unset]
-    return OwnBuild(folder, dockerfile, directory, service, tuple(warnings))
-
-
-def _choices(service: Recipe) -> tuple[object, ...]:
-    return service.build_target, service.build_arguments, service.entrypoint, service.command
-
-
-def _with_arguments(service: Recipe) -> tuple[Recipe, list[str]]:
-    """The service with the build arguments that Compose takes from the user's environment, and the
-    names of those that stay unset."""
-    arguments, unset = {}, []
-    variables = without_login()
-    known = dict.fromkeys(variables, "")
-    for name, written in service.build_arguments.items():
-        pieces = (written or f"${{{name}}}").split("$$")
-        if any("$" in expanded(piece, known) for piece in pieces):
-            unset.append(name)
-        else:
-            arguments[name] = "$".join(expanded(piece, variables) for piece in pieces)
-    return replace(service, build_arguments=arguments, build_target=expanded(service.build_target, variables)), unset
+def _build_of(folder: Folder, dockerfile: str, *, is_named: bool) -> OwnBuild:
+    builder = builder_of(folder, dockerfile, is_named=is_named)
+    directory = _likely_context(folder, dockerfile) if builder.directory is None else builder.directory
+    return OwnBuild(folder, dockerfile, directory, builder.service, builder.warnings)
 
 
 def _likely_context(folder: Folder, dockerfile: str) -> str:
@@ -155,9 +110,8 @@ def _project_of(dockerfile: Path) -> Path:
     places = _possible_projects(dockerfile)
     for place in places:
         name = Path(os.path.relpath(dockerfile, place)).as_posix()
-        for file in filter(Path.is_file, place.glob("*compose*.y*ml")):
-            if any(one.dockerfile == name for one in services_in(file.name, file.read_text(errors="replace"))):
-                return place
+        if is_built_from(place, name):
+            return place
     recipe = of_all_stages(dockerfile.name, dockerfile.read_text(errors="replace"))
     return max(places, key=lambda place: _fit(place, recipe))
 

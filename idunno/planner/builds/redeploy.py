@@ -17,7 +17,8 @@ from idunno.planner.builds.places import implies_container, is_image
 from idunno.planner.builds.suggestions import is_started
 from idunno.planner.projects import apps
 from idunno.planner.projects.find import root_of
-from idunno.planner.projects.folder import Folder, folder_at
+from idunno.planner.projects.folder import Folder
+from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import ProjectOptions, recorded_options
 
 
@@ -67,7 +68,7 @@ def kept_note(given: ProjectOptions, kept: ProjectOptions, version: int, *, keep
 
 def _of_sandbox(options: ProjectOptions, old: Entry, files: Collection[str]) -> ProjectOptions:
     path, given = Path(options.path), old.given or GivenOptions()
-    folder = folder_at(root_of(path))
+    folder = folder_for(root_of(path), options)
     every = apps.apps_in(folder, options.variables)
     if path.is_dir():
         web = given.web if old.given else _unrecorded_web(folder, every, old, files)

@@ -56,7 +56,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         has_init=settings.has_init,
         shm_bytes=settings.shm_bytes,
     )
-    workers, differences = start.workers(), start.differences(_supplied(plan))
+    workers, differences = start.workers(), start.differences({*_supplied(plan), *start.secrets})
     if (old := plan.exported) is not None and old.container is not None:  # it knows more than its image says
         container = replace(container, port=container.port or old.container.port)
         if not (options.command or options.arguments):
@@ -90,6 +90,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         machine_version=CONTAINERS_SINCE,
         findings=[*map(Finding.plain, _warnings(plan, container, env_file)), *differences],
         unused_env_file=env_file,
+        secrets=start.secrets,
         image=image,
     )
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import yaml
 
-from idunno.planner.compose.values import Unreadable
+from idunno.planner.compose.values import InvalidYaml, Unreadable
 
 NODES_MAX: Final = 100_000
 DEPTH_MAX: Final = 50
@@ -36,9 +36,9 @@ def documents_in(file: str, text: str) -> list[Any]:
         return [builder.node(next(events), 0) for event in events if isinstance(event, yaml.DocumentStartEvent)]
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
-        raise Unreadable(f"line {line} of {file}: {error.problem}") from None
+        raise InvalidYaml(f"line {line} of {file}: {error.problem}") from None
     except yaml.YAMLError:
-        raise Unreadable(f"{file} has control characters") from None
+        raise InvalidYaml(f"{file} has control characters") from None
 
 
 class _Builder:

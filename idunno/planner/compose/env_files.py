@@ -42,7 +42,7 @@ def variables_in(file: str, text: str, outer: Mapping[str, Value], earlier: dict
             raise Unreadable(f"{name} in {file}: {error}") from None
         if value is not None:
             # What follows a `$` in a password is no name to report as unset.
-            uses = [use for use in value.uses if use.origin in PRIVATE]
+            uses = value.uses_of(*PRIVATE)
             variables[name] = Value.of_variable(name, value.text, Origin.PROJECT_FILE, uses)
         position = _next_statement(text, statement.end())
     raise Unreadable(f"{file} has more than {VARIABLES_MAX:,} variables")

@@ -76,10 +76,13 @@ class _Document:
 
 class Loader:
     """Reads one project below `root`. `variables` win over its .env file. The names in `deferred`
-    stay references in commands and `environment`. Its methods raise Unreadable."""
+    stay references in commands and `environment`. `env_file`: the real path of one that `variables`
+    already has. Its methods raise Unreadable."""
 
-    def __init__(self, root: Path, variables: Mapping[str, Value], deferred: Collection[str] = ()) -> None:
-        self._root, self._variables = root.resolve(), variables
+    def __init__(
+        self, root: Path, variables: Mapping[str, Value], deferred: Collection[str] = (), env_file: str = ""
+    ) -> None:
+        self._root, self._variables, self._env_file = root.resolve(), variables, env_file
         self._deferred = {name: Value.of_variable(name, reference(name), Origin.RUN_TIME) for name in deferred}
         self._scopes: dict[str, _Scope] = {}  # by service
         self._extended_files: dict[tuple[str, int], list[_Document]] = {}
@@ -125,7 +128,7 @@ class Loader:
         self._project_variables, services = variables, {}
         for name, definition in self._merged_files(files, _Scope(directory, variables)).items():
             scope = self._scopes[name]
-            services[name] = service_of(name, definition, scope.directory, scope.variables)
+            services[name] = service_of(name, definition, directory, scope.variables)
         profiles = {one.strip() for one in lookup("COMPOSE_PROFILES", variables).text.split(",")}
         started = [name for name, service in services.items() if _is_started(service, profiles)]
         return Project(files, set(self._reads), services, started)
@@ -166,7 +169,9 @@ class Loader:
         for name in map(self._name_of, paths("env_file")):
             own |= variables_in(name, self._read(name), outer.variables, own)
         variables = {**own, **outer.variables} if paths("env_file") else self._with_env_file(directory, outer.variables)
-        return self._merged_files(files, _Scope(directory, variables, outer.depth + 1))
+        services = self._merged_files(files, _Scope(directory, variables, outer.depth + 1))
+        defaults = {"build": {"context": Value.literal(directory or ".")}}
+        return {name: merged(defaults, one) if one.get("build") else one for name, one in services.items()}
 
     def _extended(self, name: str, document: _Document, depth: int) -> Definition:
         """A service on top of the one that it extends."""
@@ -231,7 +236,8 @@ class Loader:
 
     def _with_env_file(self, directory: str, outer: Mapping[str, Value]) -> dict[str, Value]:
         name = posixpath.join(directory, ".env")
-        if not os.path.isfile(self._root / name):  # a virtual environment may have this name
+        path = os.path.realpath(self._root / name)
+        if path == self._env_file or not os.path.isfile(path):  # a virtual environment may have this name
             return dict(outer)
         own = variables_in(name, self._read(name), outer, {})
         self._charge(chars=sum(len(value.text) for value in own.values()))

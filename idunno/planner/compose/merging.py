@@ -140,8 +140,8 @@ def _mount(node: Any, directory: str) -> tuple[str, Mount]:
         _, real_target, modes = _volume_parts(volume.text)
         shown_source, shown_target, _ = _volume_parts(volume.shown)
         mount = Mount(shown_source, shown_target, "ro" in modes.split(","))
-    if mount.source.startswith("."):
-        mount = mount._replace(source=posixpath.join(".", directory, mount.source) if directory else mount.source)
+    if mount.source.startswith(".") and directory:
+        mount = mount._replace(source="./" + posixpath.normpath(f"{directory}/{mount.source}"))
     return posixpath.normpath(real_target), mount
 
 

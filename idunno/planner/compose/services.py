@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from idunno.planner.compose.merging import Definition, Mount, items, long_form, mapping, path_in, scalar
 from idunno.planner.compose.values import EMPTY, Origin, Unreadable, Use, Value, lookup
-from idunno.planner.starts.shell import Words, words_of
 
 RUN_SETTINGS: Final = ("stop_grace_period", "stop_signal", "init", "shm_size")
 PORTS_MAX: Final = 100
@@ -25,9 +25,9 @@ _PIECE: Final = re.compile(rf"{_QUOTED}|.", re.DOTALL)
 class CommandLine:
     """A `command` or `entrypoint`, in the three forms of a Value."""
 
-    words: Words = field(default=(), repr=False)
-    shown: Words = ()
-    written: Words = ()
+    words: tuple[str, ...] = field(default=(), repr=False)
+    shown: tuple[str, ...] = ()
+    written: tuple[str, ...] = ()
     uses: frozenset[Use] = frozenset()
     is_set: bool = False  # an empty one clears the image's
     is_cut: bool = False  # Compose runs no shell, and drops all from an unquoted `&&` or `>` on
@@ -61,7 +61,7 @@ class Service:
     mounts: list[Mount]
     profiles: list[str]
     depends_on: list[str]
-    run_settings: Mapping[str, Value]
+    run_settings: Mapping[str, object]  # a bad one is only a warning
     has_gpu: bool
 
 
@@ -83,7 +83,7 @@ def service_of(name: str, definition: Definition, directory: str, variables: Map
         mounts=list(mapping(get("volumes"), "volumes").values()),
         profiles=[scalar(one, "profiles").text for one in items(get("profiles"))],
         depends_on=list(mapping(get("depends_on"), "depends_on")),
-        run_settings={key: scalar(get(key), key) for key in RUN_SETTINGS if get(key) is not None},
+        run_settings={key: get(key) for key in RUN_SETTINGS if get(key) is not None},
         has_gpu=_has_gpu(definition),
     )
 
@@ -145,10 +145,17 @@ def _command_line(node: Any, key: str) -> CommandLine:
     except ValueError:
         raise Unreadable(f"`{key}` has a quote that is not closed") from None
     is_cut = not _BEFORE_OPERATOR.fullmatch(line.text)
-    return CommandLine(words, shown, words_of(line.written), line.uses, is_set=True, is_cut=is_cut)
+    return CommandLine(words, shown, _written_words(line.written), line.uses, is_set=True, is_cut=is_cut)
 
 
-def _split(line: str) -> Words:
+def _written_words(line: str) -> tuple[str, ...]:
+    try:
+        return tuple(shlex.split(line))
+    except ValueError:  # the quote is in an unused default
+        return (line,)
+
+
+def _split(line: str) -> tuple[str, ...]:
     """As go-shellwords, where a backslash escapes any character, also in double quotes."""
     kept = _BEFORE_OPERATOR.findall(line)[0]
     if line[len(kept) :].startswith(">"):

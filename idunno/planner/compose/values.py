@@ -21,6 +21,10 @@ class Unreadable(InvalidArgument):
     """A Compose project is invalid, or exceeds a limit. The message quotes no private value."""
 
 
+class InvalidYaml(Unreadable):
+    """No program can use the file."""
+
+
 class Origin(Enum):
     """Where a variable gets its value."""
 
@@ -65,9 +69,12 @@ class Value:
     def is_private(self) -> bool:
         return self.text != self.shown
 
+    def uses_of(self, *origins: Origin) -> list[Use]:
+        return [use for use in self.uses if use.origin in origins]
+
     def names(self, *origins: Origin) -> list[str]:
         """Its variables with one of these origins."""
-        return sorted({use.name for use in self.uses if use.origin in origins})
+        return sorted({use.name for use in self.uses_of(*origins)})
 
 
 EMPTY: Final = Value.literal("")

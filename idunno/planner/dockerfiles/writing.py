@@ -29,9 +29,11 @@ from idunno.planner.dockerfiles.syntax import APP, in_app
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.differences import unread_env_file, unset_secret
-from idunno.planner.projects.folder import folder_at, joined, parents
+from idunno.planner.projects.folder import joined, parents
+from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import programs
+from idunno.planner.starts.private_values import secrets_of_environment
 from idunno.planner.starts.run_settings import RunSettings
 from idunno.planner.starts.volumes import unmounted
 
@@ -69,7 +71,7 @@ def write_dockerfile(
     """`context`: the size of each file that the build gets; by default, all that are not hidden.
 
     Raises InvalidArgument, OSError."""
-    scanned = folder_at(folder)
+    scanned = folder_for(folder, options)
     scanned.check_complete()
     if context is None:
         context = {name: path.stat().st_size for name, path in scanned.files.items()}
@@ -177,6 +179,7 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
         variables["PYTHONPATH"] = ":".join(map(in_app, path))
 
     given = {"PORT", *project.options.env, *project.options.access.secret_names}
+    given.update(secrets_of_environment(serving.recipe, project.options))
     for declared in (project.manifest, serving.recipe):
         for name, value in declared.env.items():
             if name in given:

@@ -71,7 +71,7 @@ def apps_in(folder: Folder, env: Mapping[str, str]) -> list[App]:
         is_preparation = command.recipe in used
         for app in _started_by(folder, command, found):
             known = started.get(key := (app.file, app.expression))
-            if command.is_safer_than(known.command) if known and known.command else not is_preparation:
+            if command.wins_over(known.command) if known and known.command else not is_preparation:
                 started[key] = app
                 used.append(command.recipe)
     files = {file for file, _ in started}

@@ -11,7 +11,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from idunno.planner.compose.values import Origin
 from idunno.planner.projects.folder import TESTS, Folder, joined, parents
+from idunno.planner.projects.services import applied_services, on_its_image
 from idunno.planner.projects.survey import per_folder
 from idunno.planner.starts import recipes, servers, services
 from idunno.planner.starts.python_code import gunicorn_options
@@ -23,7 +25,7 @@ from idunno.planner.starts.steps import Shell, Step
 GUNICORN_CONFIG: Final = "gunicorn.conf.py"
 _FOR_OTHER_USES: Final = re.compile(r"(?i)(?<![a-z])(dev(el\w*)?|(py)?test\w*|train\w*)(?![a-z])|\.(md|dockerignore)$")
 _DOCKERFILE: Final = re.compile(r"(?i)(.*\.)?(docker|container)file([._-].*)?")
-_SERVICES: Final = re.compile(r"(?i)((docker-)?compose([.-](prod\w*|override))?|render|app)\.ya?ml")
+_SERVICES: Final = re.compile(r"(?i)(render|app)\.ya?ml")
 _START_SCRIPT: Final = re.compile(r"(?i)(start|run|serve|boot|(docker-)?entrypoint|gunicorn)[\w-]*\.sh")
 _TARGET: Final = re.compile(r"([\w./-]+?)(?:\.py)?(?::([A-Za-z_][\w.]*(?:\(.*\))?))?")
 _IMPLIED_TARGETS: Final = {
@@ -52,6 +54,18 @@ class Command:
     def source(self) -> str:
         return self.recipe.source
 
+    def wins_over(self, other: Command) -> bool:
+        """Of two commands for one app. The user's value for Compose must not be lost."""
+        if self._has_users_values != other._has_users_values:
+            return self._has_users_values
+        return self.is_safer_than(other)
+
+    @property
+    def _has_users_values(self) -> bool:
+        service = self.recipe.compose
+        uses = service.entrypoint.uses | service.command.uses if service else ()
+        return any(use.origin is not Origin.UNSET and use.name not in ("HOST", "PORT") for use in uses)
+
     def is_safer_than(self, other: Command) -> bool:
         """Whether both import the app, and this one lets fewer requests overlap."""
         own, theirs = self.server, other.server
@@ -75,7 +89,9 @@ class Command:
 def recipes_in(folder: Folder) -> list[Recipe]:
     """A start script comes last, since another file may say how it is called."""
     declared, scripts = list[Recipe](), list[Recipe]()
+    of_compose = applied_services(folder)
     for name in folder.files:
+        declared += [one for one in of_compose if one.source == name]
         base = posixpath.basename(name)
         if TESTS.search(name) or _FOR_OTHER_USES.search(base):
             continue
@@ -87,7 +103,8 @@ def recipes_in(folder: Folder) -> list[Recipe]:
             declared += [on_its_image(folder, one) for one in services.recipes_in(name, folder.text(name))]
         elif _START_SCRIPT.fullmatch(base):
             scripts.append(Recipe(name, "script", (base,)))
-    return declared + scripts
+    hidden = [one for one in of_compose if one.source not in folder.files]  # COMPOSE_FILE may name any
+    return declared + hidden + scripts
 
 
 def commands_in(folder: Folder, env: Mapping[str, str]) -> Iterator[Command]:
@@ -122,24 +139,6 @@ def steps_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> list[Ste
     """All programs that a recipe's command runs."""
     shell = Shell({**recipe.env, **env}, partial(_shell_script, folder, recipe))
     return list(shell.steps(recipe.source, recipe.entrypoint + recipe.command))
-
-
-def on_its_image(folder: Folder, service: Recipe) -> Recipe:
-    """A service with what it takes from its Dockerfile to find its command and files."""
-    if service.dockerfile not in folder.files:
-        return service
-    image = recipes.of_dockerfile(service.dockerfile, folder.text(service.dockerfile), service)
-    own = service.declared or service
-    return replace(
-        service,
-        declared=own,
-        command=own.command or (() if own.entrypoint else image.command),
-        entrypoint=own.entrypoint or image.entrypoint,
-        env=image.env | own.env,
-        workdir=image.workdir if own.workdir == "/" else own.workdir,
-        copies=image.copies,
-        base=image.base if service.build_arguments else service.base,
-    )
 
 
 def origins(recipe: Recipe, path: str) -> Iterator[str]:

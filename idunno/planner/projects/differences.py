@@ -21,7 +21,7 @@ from idunno.planner.packages.known_packages import NAMES
 from idunno.planner.projects.declarations import Declarations
 from idunno.planner.projects.folder import Folder, joined, parents
 from idunno.planner.projects.starting import Choice
-from idunno.planner.starts import programs
+from idunno.planner.starts import programs, unapplied
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.servers import Option
 from idunno.planner.starts.shell import Words, lines_of
@@ -184,6 +184,7 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding
         yield unread_env_file(source, file)
     for companion in recipe.companions:
         yield _quoting(folder, Kind.SERVICE, source, companion.split(), "is not started")
+    yield from unapplied.of_service(recipe, given.variables)
     if recipe.run_settings:
         from idunno.planner.starts.run_settings import RunSettings  # few projects need it
 

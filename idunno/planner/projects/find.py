@@ -36,7 +36,8 @@ from idunno.planner.projects import apps, own_servers, saved_models, sending
 from idunno.planner.projects.apps import App
 from idunno.planner.projects.declarations import declared_pythons
 from idunno.planner.projects.drafts import draft_advice
-from idunno.planner.projects.folder import HIDDEN, Folder, folder_at, parents
+from idunno.planner.projects.folder import HIDDEN, Folder, parents
+from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.web_app import web_version
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
@@ -60,7 +61,7 @@ def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions
 
 
 def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
-    folder = folder_at(path)
+    folder = folder_for(path, options)
     try:
         return _chosen_in(folder, api, choices, options)
     except InvalidArgument as error:
@@ -142,7 +143,7 @@ def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) ->
         if path.suffix == ".py" and not api:
             found = replace(found, findings=[*found.findings, *saved_models.unserved_script(path)])
         return _finished(path, found, Launch(), options, is_discovered=False)
-    folder = folder_at(project_of(path))
+    folder = folder_for(project_of(path), options)
     every, name = apps.apps_in(folder, options.variables), os.path.relpath(path, folder.root)
     own = [app for app in every if app.file == name]
     if options.web:

@@ -21,6 +21,7 @@ from idunno.models.kinds.module_index import index_of
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import any_tree_of, per_node, tree_of
 from idunno.planner.projects.survey import per_folder
+from idunno.planner.starts.recipes import Recipe
 
 SCANNED_MAX: Final = 200_000
 """A project may hold the images that its model was trained on."""
@@ -59,6 +60,10 @@ class Folder:
         """Why `tree` could not parse a module."""
         self.facts: dict[Hashable, object] = {}
         """The results of `per_folder` functions."""
+        self.services: list[Recipe] | None = None
+        """Those of Compose, once they are read. They depend on a deploy's options."""
+        self.readings: list[Folder] = []
+        """Its copies, one for each way in which its services were read."""
         self._texts: dict[str, str] = {}
         self._trees: dict[str, ast.Module] = {}
         self._newer_trees: dict[str, ast.Module] = {}

@@ -34,6 +34,7 @@ from idunno.planner.projects.folder import TESTS, Folder, joined, parents
 from idunno.planner.projects.starting import Choice
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
+from idunno.planner.starts.private_values import secrets_of_environment, secrets_of_sandbox
 from idunno.planner.starts.servers import PYTHON
 
 _MODEL: Final = re.compile(r"(?i)[^*]*\w\.(pkl|pickle|joblib|sav|bin|skops|onnx|pth?|h5|hdf5|keras|cbm|ubj|bst|tflite)")
@@ -55,9 +56,10 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     marked = _marked(folder, modules)
 
     launch = _launch(declared, marked)
+    of_compose = _secrets_of_compose(declared, launch, options)
     # The name's settings may change, so they hide a difference only where it is shown.
     in_env_file = re.findall(r"(?m)^\W*(?:export )?(\w+)\s*=", secrets)
-    variables = {*settings.env, *options.env, *options.access.secret_names, *in_env_file}
+    variables = {*settings.env, *options.env, *options.access.secret_names, *in_env_file, *of_compose}
     given = Given(variables, bool(options.env_file), settings.timeout_s, launch.directory)
     differing = differences(declared, modules, given)
     start = replace(
@@ -68,7 +70,7 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     )
     launch = replace(launch, workers=choice.server.workers, start=start)
 
-    named = sending.named_files(folder, used, code, [*env.values(), *start.arguments, secrets])
+    named = sending.named_files(folder, used, code, [*env.values(), *start.arguments, secrets, *of_compose.values()])
     files, left_out = sending.choose_files(folder, named, only_named=only_named)
     if kept := sorted(options.kept_files & _unnamed(left_out)):
         files, left_out = sending.choose_files(folder, named.union(kept), only_named=only_named)
@@ -103,6 +105,7 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         left_out=left_out,
         findings=lacks,
         modules=modules,
+        secrets=of_compose,
         installed_lists=declared.installed_lists(),
     )
     return found, launch
@@ -113,6 +116,18 @@ def launch_of(declared: Declarations, env: Mapping[str, str]) -> tuple[Launch, l
     modules = _modules(declared, list(env.values()))
     launch = _launch(declared, _marked(declared.folder, modules))
     return replace(launch, start=_start(declared.choice, launch)), modules
+
+
+def _secrets_of_compose(declared: Declarations, launch: Launch, options: ProjectOptions) -> dict[str, str]:
+    """As in FoundModel. Raises InvalidArgument."""
+    command = declared.choice.command
+    recipes = [command.recipe, *declared.recipes] if command else declared.recipes
+    service = next((one for one in recipes if one.compose), None)
+    if service is None:
+        return {}
+    arguments = _start(declared.choice, launch).arguments
+    of_start = secrets_of_sandbox(service, launch.app, arguments, declared.folder.root, options)
+    return secrets_of_environment(service, options) | of_start
 
 
 def _marked(folder: Folder, modules: Sequence[str]) -> CodePaths:

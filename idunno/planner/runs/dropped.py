@@ -9,6 +9,7 @@ from typing import NamedTuple
 from idunno.base.text import some_of
 from idunno.models.hosted.containers import ARGUMENTS, Container, flag_words, subject_of
 from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.variables import COMPOSE_BUILD, COMPOSE_COMMAND
 from idunno.models.hosted.web import WEB
 from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS
 from idunno.planner.runs.spec import RunSpec
@@ -30,7 +31,7 @@ def dropped_flags(old: RunSpec, new: RunSpec, env_file: str, deployer: str = "")
     dropped = []
     if old.launch.route and not new.launch.route and new.runtime == WEB:
         dropped.append(Dropped(f"the route {old.launch.route}", "--route", old.launch.route, is_setting=False))
-    supplied = {*new.launch.env, *new.config.env, *new.secrets}
+    supplied = {*new.launch.env, *new.config.env, *new.secrets, COMPOSE_BUILD, COMPOSE_COMMAND}
     for name, value in old.launch.env.items():
         if name not in supplied and new.variables.get(name) != value:  # it may have moved to model.toml
             dropped.append(Dropped(f"the variable {name}", "--env", f"{name}={value}"))

@@ -118,6 +118,7 @@ class ProjectOptions:
     access: Access = NO_ACCESS
     config: ModelConfig = field(default_factory=ModelConfig)
     """The settings of the name. Its variables may name modules and files, as those in `env` may."""
+    is_local: bool = True  # False: it is uploaded, watched or downloaded, and must not see this process's variables
     ports_need_container: bool = False  # no worker's sandbox can give it any
     kept_files: frozenset[str] = frozenset()
     """The files of the serving version, if the name has secrets: their values may name any."""

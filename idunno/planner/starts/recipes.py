@@ -12,6 +12,7 @@ from typing import Final, Literal
 import msgspec
 
 from idunno.models.hosted.variables import expanded
+from idunno.planner.compose.services import Service
 from idunno.planner.starts.shell import Words, assignments, commands_of, lines_of, words_of
 
 _OTHER_STAGE: Final = re.compile(r"(?:--|[=,])from=([^\s,]+)")
@@ -48,13 +49,29 @@ class Recipe:
     volumes: list[str] = field(default_factory=list)
     env_files: list[str] = field(default_factory=list)
     companions: list[str] = field(default_factory=list)
-    """The other processes and services that it is declared with."""
+    """The other processes that it is declared with."""
     run_settings: dict[str, str] = field(default_factory=dict)
-    """The keys for RunSettings, with their values as written."""
+    """The keys for RunSettings."""
     declared: Recipe | None = field(default=None, repr=False, compare=False)
     """A service without what it takes from its Dockerfile, which differs for another target."""
     error: str = ""
     """Why the file cannot be read."""
+    is_error_fatal: bool = False
+    # The rest is of a service of Compose. A private value is `${NAME}` in all fields but `compose`
+    # and `run_settings` (planner/starts/private_values.py).
+    image: str = ""  # its name, also if it is built
+    ports: tuple[int, ...] = ()  # the container's; the published ones first
+    has_gpu: bool = False
+    is_started: bool = True  # by plain `docker compose up`
+    is_variant: bool = False  # its file needs `-f`
+    profiles: list[str] = field(default_factory=list)
+    other_services: list[str] = field(default_factory=list)  # that `up` starts
+    compose: Service | None = field(default=None, repr=False)
+
+    @property
+    def has_entrypoint(self) -> bool:
+        """Whether it replaces the image's, if only with an empty one."""
+        return bool(self.entrypoint) or (self.compose is not None and self.compose.entrypoint.is_set)
 
 
 def in_shell(text: str) -> Words:

@@ -7,10 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from idunno.base.ids import without_login
 from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.hosted.stopping import STOP_TIMEOUT_MAX_S, STOP_TIMEOUT_S
-from idunno.models.hosted.variables import expanded
 from idunno.planner.starts.recipes import Recipe
 
 _NUMBER: Final = r"[0-9]{1,12}(?:\.[0-9]*)?|\.[0-9]+"
@@ -35,7 +33,7 @@ class RunSettings:
 
     def __init__(self, service: Recipe) -> None:
         self._source = service.source
-        written = {key: expanded(text, without_login()).lower() for key, text in service.run_settings.items()}
+        written = {key: text.lower() for key, text in service.run_settings.items()}
         valid = {key: text for key, text in written.items() if re.fullmatch(_FORMS[key][0], text)}
         self._invalid = [key for key in written if key not in valid]
         self.stop_grace_s = _seconds(valid.get("stop_grace_period", ""))

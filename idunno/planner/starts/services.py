@@ -1,4 +1,4 @@
-"""The recipes in YAML files: those of Compose, Render and App Engine."""
+"""The recipes in YAML files: those of Render and App Engine."""
 
 from __future__ import annotations
 
@@ -7,10 +7,9 @@ from typing import Any, Final
 
 from idunno.base.text import one_line
 from idunno.planner.starts.recipes import Recipe, in_shell
-from idunno.planner.starts.shell import Words, commands_of, words_of
+from idunno.planner.starts.shell import commands_of
 
 SERVICES_MAX: Final = 100
-_RUN_SETTINGS: Final = ("stop_grace_period", "stop_signal", "init", "shm_size")
 
 
 def recipes_in(source: str, text: str) -> list[Recipe]:
@@ -21,42 +20,11 @@ def recipes_in(source: str, text: str) -> list[Recipe]:
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         return [Recipe(source, "platform", error=one_line(getattr(error, "problem", None) or type(error).__name__))]
     services = document.get("services")
-    if isinstance(services, dict):
-        return [_of_compose(source, _text(name), _mapping(one)) for name, one in list(services.items())[:SERVICES_MAX]]
     if isinstance(services, list):
         return [_of_render(source, _mapping(one)) for one in services[:SERVICES_MAX]]
     if "runtime" in document or "entrypoint" in document:
         return [_of_app_engine(source, document)]
     return []
-
-
-def _of_compose(source: str, name: str, service: dict[Any, Any]) -> Recipe:
-    recipe = Recipe(
-        source,
-        "service",
-        command=_words(service.get("command")),
-        entrypoint=_words(service.get("entrypoint")),
-        env=_variables(service.get("environment")),
-        workdir=posixpath.join("/", _text(service.get("working_dir"))),
-        env_files=[_text(_mapping(one).get("path", one)) for one in _items(service.get("env_file"))],
-        companions=[_text(one) for one in _items(service.get("depends_on"))],
-        name=name,
-        has_ports=bool(service.get("ports") or service.get("expose")),
-        run_settings={key: _text(service[key]) for key in _RUN_SETTINGS if service.get(key) is not None},
-    )
-    if build := service.get("build"):
-        context = _text(_mapping(build).get("context", build))
-        recipe.dockerfile = _beside(source, context, _text(_mapping(build).get("dockerfile", "Dockerfile")))
-        recipe.build_context = _beside(source, context)
-        recipe.build_target = _text(_mapping(build).get("target"))
-        recipe.build_arguments = _variables(_mapping(build).get("args"))
-    else:
-        recipe.base = _text(service.get("image"))
-    for volume in _items(service.get("volumes")):
-        is_long_form = isinstance(volume, dict)
-        parts = (volume.get("source"), volume.get("target")) if is_long_form else (volume,)
-        recipe.volumes.append(":".join(map(_text, parts)))
-    return recipe
 
 
 def _of_render(source: str, service: dict[Any, Any]) -> Recipe:
@@ -85,11 +53,6 @@ def _variables(value: object) -> dict[str, str]:
     if isinstance(value, dict):
         return {_text(name): _text(one) for name, one in value.items()}
     return {name: one for name, _, one in (_text(item).partition("=") for item in _items(value))}
-
-
-def _words(value: object) -> Words:
-    words = map(_text, value) if isinstance(value, list) else words_of(_text(value))
-    return tuple(word.replace("$$", "$") for word in words)
 
 
 def _text(value: object) -> str:

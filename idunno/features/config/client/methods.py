@@ -18,13 +18,13 @@ from idunno.features.config import api
 from idunno.features.config.api import ConfigInfo
 from idunno.features.config.client import config_of
 from idunno.features.config.core import CONFIG
-from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.client.methods import wait_for_restarts
 from idunno.models.hosted.access import checked_ports
 from idunno.models.hosted.config import ModelConfig, entries, normal_host, size_bytes, timeout_seconds, version_needed
 from idunno.models.hosted.links import links_setting
 from idunno.models.hosted.variables import check_name, checked_variables
 from idunno.models.hosted.volumes import normal_path
+from idunno.planner.runs.env_files import read_env_file
 from idunno.scheduler.api.calls import ByModel
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from blake3 import blake3
 
@@ -13,11 +13,11 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.serving.stored import kept_files
 from idunno.features.secrets import api
-from idunno.features.secrets.client.env_files import read_env_file
 from idunno.models.hosted.access import Access, checked_ports
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.variables import READ_AT_START, check_name, checked_variables
 from idunno.models.kinds import FoundModel, kind
+from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RunSpec
 from idunno.wire.calls import Empty
@@ -31,6 +31,7 @@ class Provisions:
     env_file: api.SealedEnv
     config: ModelConfig  # of the name
     kept_files: frozenset[str] = frozenset()  # as in ProjectOptions
+    values: Mapping[str, str] = field(default_factory=dict, repr=False)  # those that `env_file` seals
 
     def fingerprint(self, of_model: str) -> str:
         """The same model with another .env file is another deploy. The result is public."""
@@ -66,7 +67,18 @@ async def provisions_of(
         await client._check_upgraded(api.SINCE, "a version with secrets or a network")
     await check_has_secrets(client, names)
     sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values)) if values else api.SealedEnv()
-    return Provisions(access, sealed, config, await kept_files(client, model, config))
+    return Provisions(access, sealed, config, await kept_files(client, model, config), values)
+
+
+async def with_secrets(client: Base, model: str, provisions: Provisions, secrets: Mapping[str, str]) -> Provisions:
+    """Seals the secrets of a FoundModel with the others. Raises InvalidArgument, Incompatible."""
+    values = checked_variables({**provisions.values, **secrets})
+    if values == provisions.values:
+        return provisions
+    await client._check_upgraded(api.SINCE, "a version with private values from Compose")
+    access = Access(provisions.access.secrets, provisions.access.ports, tuple(values))
+    sealed = await client._call(api.SEAL_ENV, api.EnvFile(model, values))
+    return replace(provisions, access=access, env_file=sealed, values=values)
 
 
 async def check_has_secrets(client: Base, names: Sequence[str]) -> None:

@@ -14,7 +14,6 @@ import pytest
 import idunno
 from idunno.base.errors import Corrupt, InvalidArgument
 from idunno.features.secrets.client.deploying import check_variables
-from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.core.sealing import seal, unseal
 from idunno.ipc.last_lines import MaskedOutput
 from idunno.ipc.masking import Mask
@@ -24,6 +23,7 @@ from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
+from idunno.planner.runs.env_files import read_env_file
 from idunno.planner.runs.spec import RecordedFlags, run_spec
 
 ENV = "# notes\nexport A=één # more\nB='x y'\nC=\"two\nlines\\t${A}\"\nEMPTY=\n"

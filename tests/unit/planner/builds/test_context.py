@@ -150,7 +150,7 @@ def test_an_env_file_that_docker_ignores_is_still_suggested(tmp_path):
 def test_a_token_among_the_build_arguments_is_a_warning(tmp_path, monkeypatch):
     monkeypatch.setenv("SHOP_TOKEN", "hunter2")
     plan = planned(tmp_path, {"compose.yaml": "services: {a: {build: {context: ., args: [SHOP_TOKEN]}}}"})
-    assert "build argument SHOP_TOKEN" in plan.warnings[0]
+    assert "--build-arg SHOP_TOKEN" in plan.warnings[0]
     assert "hunter2" not in str(plan)
 
 

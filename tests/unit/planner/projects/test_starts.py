@@ -44,7 +44,7 @@ def launch(files, **options):
 def compose(service):
     return {
         "Dockerfile": CMD,
-        "compose.yaml": f"services:\n  db: {{image: redis}}\n  web:\n    build: .\n    {service}",
+        "compose.yaml": f"services:\n  web:\n    build: .\n    {service}",
     }
 
 
