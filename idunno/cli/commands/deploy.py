@@ -65,8 +65,6 @@ _ERRORS_OF_THE_MODEL: Final = (
 """An unknown category raises none of these. A pickle of another release often does."""
 SLOW_S: Final = 10.0
 """After this long, a deploy reports each worker's failure as soon as it happens."""
-FILES_SHOWN: Final = 1000
-"""All files of a model. Only a build may get more."""
 SETTINGS_S: Final = 2.0
 """How long a dry run waits for the settings of the name."""
 
@@ -77,6 +75,7 @@ class DeployOptions(ProjectFlags):
     arguments: tuple[str, ...]
     reset_options: bool
     dry_run: bool
+    verbose: bool
     workers: int | None
     workers_min: int | None
     workers_max: int | None
@@ -138,6 +137,7 @@ def _after_separator(ctx: click.Context, param: click.Parameter, given: tuple[st
     help="Do not keep the serving version's app, route, container and build options.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show what would be served, sent and left out. Needs no cluster.")
+@click.option("--verbose", is_flag=True, help="List every difference, and in a dry run every file.")
 @click.option(
     "--workers",
     type=Count(min=1),
@@ -250,7 +250,9 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
     if options["rule"] == NO_RULE:
         options["rule"] = None
     _check_usage(options)
-    repeat_in_suggestions(but={"name", "path", "arguments", "dry_run", "reset_options", *ProjectFlags.__annotations__})
+    repeat_in_suggestions(
+        but={"name", "path", "arguments", "dry_run", "verbose", "reset_options", *ProjectFlags.__annotations__}
+    )
     if options["dry_run"]:
         _show_plan(_request(name, path, options))
         return
@@ -318,6 +320,7 @@ def _request(name: str, path: str, options: DeployOptions, *, must_answer: bool 
         expect=options["expect"][0] if options["expect"] else None,
         reference=options["reference"],
         reference_exclude=options["reference_exclude"],
+        is_brief=not (options["verbose"] or settings().json),
     )
 
 
@@ -517,9 +520,8 @@ async def _read_settings(
 
 @surveying()
 def _show_plan(request: DeployRequest) -> None:
+    from idunno.cli.common.plan_report import report_lines
     from idunno.client.deploy.dry_run import dry_run
-    from idunno.models.kinds import size_text
-    from idunno.planner.projects.sending import summary
 
     request, has_container, earlier, kept_note = _with_settings(request)
     try:
@@ -530,16 +532,5 @@ def _show_plan(request: DeployRequest) -> None:
         raise
     if kept_note:
         plan.notes.insert(0, kept_note)
-    lines = [f"{request.model} would be of kind {plan.runtime}", *plan.notes]
-    lines.append("the build gets:" if plan.dockerfile else "sent:")
-    lines += [f"  {file} ({size_text(size)})" for file, size in list(plan.files.items())[:FILES_SHOWN]]
-    if len(plan.files) > FILES_SHOWN:
-        lines.append(f"  and {len(plan.files) - FILES_SHOWN:,} more, which --json lists")
-    if left_out := [f"  {line}" for line in summary(plan.left_out, plan.files)]:
-        lines += ["left out:", *left_out]
-    if plan.dockerfile:
-        lines += ["Dockerfile:", *(f"  {line}" for line in plan.dockerfile.expandtabs().splitlines())]
-    for text in plan.warnings:
-        lines += f"warning: {text}".split("\n")
-    lines += plan.hint.splitlines()
+    lines = report_lines(request.model, plan, is_verbose=not request.is_brief)
     result(plan, "\n".join(map(render.printable, lines)))

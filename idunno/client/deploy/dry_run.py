@@ -43,6 +43,7 @@ class DeployPlan:
     warnings: list[str]  # what the version would lack
     dockerfile: str = ""  # the text that builds its container's image; `files` is then what the build gets
     hint: str = ""  # the whole command, if that would end a warning
+    writes_dockerfile: bool = False  # `dockerfile` is not the project's own
 
 
 def plan_deploy(
@@ -134,8 +135,32 @@ def dry_run(
     except InvalidArgument as error:
         hint.add_to(error)
         raise
-    warnings = list(map(hint.completed, [*hint.read(found), *plan.warnings]))
+    guesses = hint.read(found)
+    if request.is_brief and (recommended := _recommended(hint)) is not None:
+        return recommended
+    warnings = list(map(hint.completed, [*guesses, *plan.warnings]))
     return replace(plan, warnings=warnings, hint=hint.text())
+
+
+def _recommended(hint: Hint) -> DeployPlan | None:
+    """The plan of the container that the hint's command has, in place of the sandbox's."""
+    command = hint.container_command()
+    if command is None or (found := command.attempt.found) is None or (build := command.attempt.build) is None:
+        return None
+    plan = _with_build(DeployPlan(found.runtime, {}, {}, list(found.notes), []), build)
+    note = "this is the plan of the command below; `--verbose` shows what yours would run in the sandbox"
+    return replace(plan, notes=[note, *plan.notes], hint=hint.text(with_plan=True))
+
+
+def _with_build(plan: DeployPlan, build: Build) -> DeployPlan:
+    return replace(
+        plan,
+        files=build.context.sizes(),
+        left_out=build.context.left_out,
+        notes=[*build.notes(), *plan.notes],
+        dockerfile=build.text,
+        writes_dockerfile=build.written is not None,
+    )
 
 
 def _local(path: str | os.PathLike[str]) -> Path:
@@ -157,11 +182,8 @@ def _of_container(request: DeployRequest, path: str | Path, earlier: Earlier | N
     found = _with_fetched(container_version(container, image), request, earlier, container.build)
     plan = _of_files(request, found)
     if (build := container.build) is not None:
-        notes = [*filter(None, [remembered_note(request)]), *build.notes(), *plan.notes]
-        context = build.context
-        return found, replace(
-            plan, files=context.sizes(), left_out=context.left_out, notes=notes, dockerfile=build.text
-        )
+        plan = _with_build(plan, build)
+        return found, replace(plan, notes=[*filter(None, [remembered_note(request)]), *plan.notes])
     if image is None:
         note = f"a dry run does not read {container.reference}, whose command may ask for another number of processes"
     else:
@@ -201,7 +223,8 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
 
     files = {file.name: file.size for file in found.files}
     notes = list(found.notes)
-    warnings = [*found.other_pythons, *map(str, unsupplied(found.findings, spec.config, model))]
+    found = request.reported(replace(found, findings=unsupplied(found.findings, spec.config, model)))
+    warnings = [*found.other_pythons, *found.warnings]
     if spec.config:
         notes.append(settings_note(model, spec))
     if choice.note:

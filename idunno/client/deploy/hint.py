@@ -16,7 +16,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
 from idunno.client.connection.base import Base, log
 from idunno.client.deploy.container_choice import choose_container, path_of
 from idunno.client.deploy.request import DeployRequest, Listener
-from idunno.models.findings import Finding, Offer, findings_of, offers_in
+from idunno.models.findings import Finding, Offer, findings_of, offered_commands, offers_in
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
@@ -48,6 +48,8 @@ class Hint:
         has_second_process = request.counts.ask_for_several or request.rollout.is_trial
         self._allows_volume = not (IS_TRIAL.get() or has_second_process or request.rollout.strict)
         self._attempt: Attempt | None = None
+        self._planned_for: Attempt | None = None
+        self._commands: list[WholeCommand] = []
         self.observed = deque[Finding](maxlen=FINDINGS_MAX)
         """What its run and its error have shown."""
         self.choices: Sequence[WholeCommand] = ()
@@ -92,28 +94,49 @@ class Hint:
     def _findings(self) -> list[Finding]:
         return [*(self._attempt.findings if self._attempt else ()), *self.observed]
 
-    def text(self) -> str:
-        """The hint, at most once; "" if no command would help."""
+    def container_command(self) -> WholeCommand | None:
+        """The command to recommend, if it is one, and adds a container."""
+        commands = self._better_commands(self._own()) if self.is_on else []
+        return commands[0] if len(commands) == 1 and commands[0].gains else None
+
+    def text(self, *, with_plan: bool = False) -> str:
+        """The hint, at most once; "" if no command would help. `with_plan`: with all warnings on
+        the command's plan, since those on the user's own are not shown."""
         if not self.is_on or self.choices:
             return ""
         own = self._own()
         commands = self._better_commands(own)
         if not commands:
             return ""
-        guesses = [guess for one in commands for guess in one.guesses if guess not in own.guesses]
-        lines = [f"warning: {text}" for text in dict.fromkeys(_shown(guesses))]
+        findings = [guess for one in commands for guess in one.attempt.guesses if with_plan or guess not in own.guesses]
+        if with_plan:
+            findings += [one for one in commands[0].remaining() if one not in self.observed]
+        lines = [f"warning: {text}" for text in dict.fromkeys(_shown(findings))]
         if self._is_declared:
             how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
             return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
         self.choices = commands
-        instead = ". For that, run this instead" if offers_in(own.findings) else ""
+        instead = ". For that, run this instead" if offers_in(own.findings) and not with_plan else ""
         return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", _lines(commands)])
 
     def add_to(self, error: IdunnoError) -> None:
         self.observed.extend(findings_of(error))
-        message = "\n\n".join(filter(None, [self.completed(str(error)), self.text()]))
+        if self._attempt is None and (command := self.container_command()) is not None:
+            message = self._with_container(str(error), command)
+        else:
+            message = "\n\n".join(filter(None, [self.completed(str(error)), self.text()]))
         if message != str(error):
             error.args = (message,)
+
+    def _with_container(self, refusal: str, command: WholeCommand) -> str:
+        """For a project that the sandbox refuses. The recommended command comes first."""
+        others = offered_commands(offers_in(self.observed))
+        reason = refusal.replace(f"\n\n{others}", "") if others else refusal
+        notes = command.attempt.build.notes() if command.attempt.build else ()
+        parts = [reason, "\n".join([*notes, self.text(with_plan=True)])]
+        if others:
+            parts += ["Or choose for the sandbox:", others]
+        return "\n\n".join(parts)
 
     def _own(self) -> Attempt:
         from idunno.planner.advice.attempts import Attempt
@@ -125,10 +148,11 @@ class Hint:
         from idunno.planner.advice.whole_command import whole_commands
 
         is_offered = bool(offers_in(own.findings))
-        commands = []
-        with _optional():
-            commands = self._allowed(whole_commands(own))
-        return [one for one in commands if one.gains or (self._additions(one) and not is_offered)]
+        if self._planned_for != own:
+            self._planned_for, self._commands = own, []
+            with _optional():
+                self._commands = self._allowed(whole_commands(own))
+        return [one for one in self._commands if one.gains or (self._additions(one) and not is_offered)]
 
     def _allowed(self, commands: list[WholeCommand]) -> list[WholeCommand]:
         if IS_TRIAL.get():

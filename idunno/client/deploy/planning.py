@@ -65,7 +65,7 @@ async def plan_version(client: Base, request: DeployRequest, checked: Checked, s
             f"{spec.launch.container.framework} keeps its sessions in one process, and a canary would split each "
             "page's requests between two: deploy it without `--canary`, or try it under another name"
         )
-    found = replace(found, findings=unsupplied(found.findings, spec.config, request.model))
+    found = request.reported(replace(found, findings=unsupplied(found.findings, spec.config, request.model)))
     await asyncio.to_thread(check_variables, found, spec)
 
     if machine_version := max(found.machine_version, spec.machine_version):

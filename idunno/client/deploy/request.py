@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from idunno.client.connection.base import log
 from idunno.client.sources.provenance import Resolved
 from idunno.models.findings import Finding
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.runs.options import ProjectOptions
 from idunno.scheduler.api.calls import ModelInfo
@@ -57,6 +58,16 @@ class DeployRequest:
     expect: object = None
     reference: object = None
     reference_exclude: Sequence[str] = ()
+
+    is_brief: bool = False  # its report sums up the differences, and a dry run is of the recommended plan
+
+    def reported(self, found: FoundModel) -> FoundModel:
+        """The version, with its findings as the user wants to read them."""
+        if not (self.is_brief and found.findings) or found.run_files.launch.container:
+            return found
+        from idunno.planner.advice.summary import summed_up  # it would slow deploys of model files
+
+        return replace(found, findings=summed_up(found.findings))
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from idunno.models.hosted.web import WEB
 from idunno.planner.advice.attempts import Attempt, plan_attempt
 from idunno.planner.builds.suggestions import suggest
 from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS, ProjectOptions
+from idunno.planner.runs.supplied import unsupplied
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,9 +24,17 @@ class WholeCommand:
 
     options: ProjectOptions
     volumes: Sequence[str]
-    guesses: Sequence[Finding]  # the reasons in the project's code
+    attempt: Attempt  # the plan that it completes
     gains: Sequence[str] = ()  # of a container that it adds
     links: Sequence[str] = ()
+
+    def remaining(self) -> list[Finding]:
+        """The findings of its plan that it does not end."""
+        options = self.options
+        volumes = (*options.config.volumes, *self.volumes)
+        config = msgspec.structs.replace(options.config, env=options.variables, volumes=volumes)
+        findings = unsupplied(self.attempt.findings, config, options.model)
+        return [one for one in findings if not (one.kind == Kind.ENV_FILE and options.env_file)]
 
     def lines(self) -> list[str]:
         if not (self.volumes or self.links):
@@ -98,7 +107,7 @@ def completed(attempt: Attempt) -> WholeCommand:
         options = replace(options, env_file=options.env_file or attempt.found.unused_env_file)
     if volumes := _new_volumes(options, remedies):
         options = _without_counts(options)
-    return WholeCommand(options, volumes, attempt.guesses, links=_new_links(options, findings))
+    return WholeCommand(options, volumes, attempt, links=_new_links(options, findings))
 
 
 def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
