@@ -20,6 +20,8 @@ UNKNOWN: Final = "${...}"
 """A recipe takes this for a variable that may have any value."""
 SHORT_CHARS: Final = 6
 """A shorter value is masked only as a whole word, or the engine's output would be unreadable."""
+PREFIX_CHARS: Final = 16
+"""A value is also known by this many characters, since a long line of output is cut."""
 STAGES_SHOWN: Final = 30
 _PREDEFINED: Final = re.compile(r"(?i:(https?|ftp|no|all)_proxy)|BUILDKIT_\w+|SOURCE_DATE_EPOCH")
 """The arguments that an engine takes without an ARG."""
@@ -54,6 +56,7 @@ class BuildInputs:
                 output = re.sub(rf"(?<![^\W_]){re.escape(line)}(?![^\W_])", MASK, output)
             else:
                 output = output.replace(line, MASK)
+                output = re.sub(rf"{re.escape(line[:PREFIX_CHARS])}.*", MASK, output)
         return output
 
 

@@ -9,7 +9,15 @@ from idunno.base.errors import InvalidArgument
 from idunno.features.config.api import StoredConfig
 from idunno.features.config.core import settings_of
 from idunno.features.secrets.cli import read_secret
-from idunno.models.hosted.config import NO_CONFIG, ModelConfig, changed, entries, size_bytes
+from idunno.models.hosted.config import (
+    NO_CONFIG,
+    ModelConfig,
+    changed,
+    entries,
+    size_bytes,
+    timeout_seconds,
+    version_needed,
+)
 
 FULL = ModelConfig(
     {"A": "1", "b.c": ""},
@@ -28,6 +36,8 @@ FULL = ModelConfig(
     45,
     {"backend": "api:8000"},
     True,
+    900,
+    120,
 )
 
 
@@ -124,3 +134,12 @@ def test_a_client_reads_the_settings_of_a_later_release():
 def test_only_a_secret_of_one_line_loses_its_line_break(monkeypatch, typed, value):
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(typed.encode())))
     assert read_secret("", "") == value
+
+
+@pytest.mark.parametrize("field", ["load_timeout", "request_timeout"])
+def test_a_timeout_has_a_unit_a_limit_and_needs_an_upgrade(field):
+    assert [timeout_seconds(field, one) for one in ("15m", "120s", "90", 7)] == [900, 120, 90, 7]
+    assert version_needed(ModelConfig(**{field: 1}))[0] == 10
+    for wrong in ("0", "2h", "soon", -1, 3601):
+        with pytest.raises(InvalidArgument, match="3600"):
+            changed(NO_CONFIG, ModelConfig(**{field: timeout_seconds(field, wrong)}))

@@ -83,6 +83,7 @@ def test_private_values_reach_only_the_engine(monkeypatch):
     assert flags.count("hunter") == 2
     shown = version.files[-1].content, version.warnings, plan.options.deploy_command(), plan.build.masked(flags)
     assert "hunter" not in str(shown)
+    assert plan_of(FILES, build_args={"TOKEN": "ab" * 2000}).build.masked(f"cut: {'ab' * 900}") == "cut: ***"
 
 
 @pytest.mark.parametrize(
