@@ -175,6 +175,12 @@ def _patterns_in(code: CodePaths) -> set[str]:
     return paths
 
 
+def _matches(names: list[str], pattern: str) -> list[str]:
+    parts = _WILDCARD.split(pattern)
+    first, last = parts[0], parts[-1]
+    return [name for name in names if name.startswith(first) and name.endswith(last) and fnmatchcase(name, pattern)]
+
+
 class FileNames:
     """Names to match many patterns against. Most strings of a program are no paths at all."""
 
@@ -194,8 +200,11 @@ class FileNames:
         names = min(map(self._with_part, parts), key=len)
         for part in parts:  # a pattern's compilation takes far longer
             names = [name for name in names if part in name]
+        if not names:
+            return []
         patterns = {start + end for start in (path, path.removeprefix("*/")) for end in ("", "/*")}
-        return [name for name in names if name == path or any(fnmatchcase(name, one) for one in patterns)]
+        found = {path}.union(*(_matches(names, pattern) for pattern in patterns))
+        return [name for name in names if name in found]
 
     def _with_part(self, part: str) -> list[str]:
         if part not in self._containing:

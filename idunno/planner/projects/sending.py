@@ -66,7 +66,7 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
     found |= _small_files(folder, modules, words, certain)
     names = FileNames(folder.files)
     while True:
-        ends = {re.split(r"[/\\]", word)[-1].lower() for word in words}
+        ends = {word.replace("\\", "/").rpartition("/")[2].lower() for word in words}
         found |= {name for name in folder.files if posixpath.basename(name).lower() in ends}
         for pattern in {re.sub(r"^([.*]*/)+", "", joined(one)) for one in patterns} - own:
             if re.search(r"^[^\[]*\w", pattern) and pattern.removesuffix("/*") not in own:
@@ -96,7 +96,8 @@ def _small_files(folder: Folder, modules: Sequence[str], words: set[str], opened
 
 def _words(texts: Sequence[str]) -> set[str]:
     """What may be paths in settings of any format."""
-    return {joined(word.strip()) for text in texts for word in re.findall(r"[\w./ ()-]+", text) + text.split()}
+    words = {word for text in texts for word in re.findall(r"[\w./ ()-]+", text) + text.split()}
+    return {joined(word.strip()) for word in words}
 
 
 def choose_files(folder: Folder, named: set[str], *, only_named: bool) -> tuple[list[ModelFile], dict[str, str]]:
@@ -106,16 +107,30 @@ def choose_files(folder: Folder, named: set[str], *, only_named: bool) -> tuple[
     if len(sent) > FILES_MAX:
         if not only_named:
             return choose_files(folder, named | {name for name in sent if name.endswith(".py")}, only_named=True)
-        counts = Counter("/".join(name.split("/")[:-1][:2]) or "." for name in sent).most_common(3)
-        raise InvalidArgument(
-            f"{folder.root} has {len(sent):,} files to send, and a model may have {FILES_MAX}; most are in "
-            f"{', '.join(f'{name}/ ({count:,})' for name, count in counts)}: name what it does not need in {IGNORE}"
-        )
+        raise _too_many(folder, sent, "files")
     for name in sent:
         if name in named:
             whole(folder.files[name])
     files = [model_file(folder.files[name], name) for name in sent]
     return files, {name: why for name, why in reasons.items() if why}
+
+
+def check_module_count(folder: Folder) -> None:
+    """Raises InvalidArgument if `choose_files` would, whatever the app names. To find out what it
+    names takes longest in just these projects."""
+    modules = [name for name in folder.files if name.endswith(".py")]
+    if len(modules) > FILES_MAX:
+        sent = [name for name in modules if not _why_not(folder, name, is_named=False, only_named=False)]
+        if len(sent) > FILES_MAX:
+            raise _too_many(folder, sent, "Python files")
+
+
+def _too_many(folder: Folder, sent: Sequence[str], what: str) -> InvalidArgument:
+    counts = Counter("/".join(name.split("/")[:-1][:2]) or "." for name in sent).most_common(3)
+    return InvalidArgument(
+        f"{folder.root} has {len(sent):,} {what} to send, and a model may have {FILES_MAX}; most are in "
+        f"{', '.join(f'{name}/ ({count:,})' for name, count in counts)}: name what it does not need in {IGNORE}"
+    )
 
 
 def placeholders(folder: Folder, sent: Collection[str], code: CodePaths) -> list[ModelFile]:

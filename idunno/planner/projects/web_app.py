@@ -46,6 +46,8 @@ _BY_FILE: Final = "<project>"
 
 def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named: bool) -> tuple[FoundModel, Launch]:
     """Raises InvalidArgument, OSError."""
+    if not only_named:
+        sending.check_module_count(folder)
     settings = model_toml.of_folder(folder.root)
     env, secrets = {**settings.env, **options.variables}, _text_of(options.env_file)
     choice = starting.choose(folder, app, env, is_named=bool(options.web))

@@ -6,13 +6,19 @@ import ast
 import inspect
 import random
 from fnmatch import fnmatchcase
+from pathlib import Path
 from unittest.mock import patch
 
+import pytest
+
+from idunno import plan_deploy
+from idunno.base.errors import InvalidArgument
 from idunno.models.kinds import module_index
 from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import walk
 from idunno.models.kinds.usage import FileNames
+from idunno.planner.projects import sending
 from idunno.planner.projects.survey import surveying
 
 
@@ -50,3 +56,15 @@ def test_a_survey_keeps_only_what_fits() -> None:
     with surveying():
         assert section.get("a", object, 6) is section.get("a", object, 6)
         assert section.get("b", object, 6) is not section.get("b", object, 6)
+
+
+def test_too_many_modules_are_refused_before_their_analysis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sending, "FILES_MAX", 2)
+    (tmp_path / "app.py").write_text("import flask\napp = flask.Flask(__name__)\n")
+    (tmp_path / "a.py").touch()
+    (tmp_path / "test_a.py").touch()
+    assert "a.py" in plan_deploy("x", tmp_path).files
+    (tmp_path / "b.py").touch()
+    assert "app.py" in plan_deploy("x", tmp_path / "app.py").files
+    with patch.object(sending, "named_files", side_effect=AssertionError), pytest.raises(InvalidArgument):
+        plan_deploy("x", tmp_path)
