@@ -78,6 +78,8 @@ class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):
     secrets: tuple[str, ...] = ()
     health_path: bool = False
     stop_timeout_s: int = 0
+    command: str = ""  # for a container
+    fetch_only: tuple[str, ...] = ()
 
 
 class Offer(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -109,7 +111,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def public(self) -> Finding:
         """As a version may store it."""
-        remedy = msgspec.structs.replace(self.remedy, env=())
+        remedy = msgspec.structs.replace(self.remedy, env=(), command="")
         return Finding(self.kind, self.file, self.public_text or self.text, remedy, self.subject)
 
     @classmethod

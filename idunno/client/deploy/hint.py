@@ -161,8 +161,10 @@ class Hint:
 
     def _additions(self, command: WholeCommand) -> list[str]:
         given, whole = self._options, command.options
+        has_release = any(one.remedy.command for one in command.attempt.findings)
         additions = {
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
+            "`--command` runs its release step at every start": has_release,
             "`--network` lets it connect": set(whole.access.ports) - set(given.access.ports),
             "a volume keeps its files": command.volumes,
         }

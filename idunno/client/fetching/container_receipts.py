@@ -19,6 +19,7 @@ _MODULES: Final = (
     "runner/downloads/repeats.py",
     "sandbox/child/after_import.py",
     "models/hosted/downloads.py",
+    "models/known/weights.py",
     "runner/downloads/free_port.py",
 )
 _PACKAGES: Final = re.compile(r".*/python3\.([89]|\d\d)/(site|dist)-packages")

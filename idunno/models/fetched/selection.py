@@ -16,7 +16,9 @@ from idunno.models.fetched.archives import Added
 from idunno.models.fetched.record import FETCHED_BYTES_MAX, FETCHED_FILES_MAX
 from idunno.models.fetched.staleness import OF_A_LIBRARY
 from idunno.models.hosted.companions import is_duckdb
-from idunno.models.hosted.downloads import WEIGHTS, is_download
+from idunno.models.hosted.downloads import is_download
+from idunno.models.known.credential_files import is_saved_login
+from idunno.models.known.weights import WEIGHTS
 
 VOLUME: Final = "in a volume"
 SECRET: Final = "with a secret's value"
@@ -29,10 +31,6 @@ LINKS_MAX: Final = 8
 """Of links that lead to links."""
 _BY_NAME: Final = {
     BYTECODE: re.compile(r"(^|/)__pycache__(/|$)"),
-    "credentials": re.compile(
-        r"(^|/)(token|stored_tokens|\.netrc|\.git-credentials|\.git/config|cookies\.txt|kaggle\.json|\.env"
-        r"|(secrets|credentials)\.(toml|json))$|(^|/)\.(ssh|aws|azure|config/gcloud)(/|$)"
-    ),
     "logs": re.compile(r"\.log(\.\d+)?$|^var/log/|(^|/)(logs/|nohup\.out$)"),
     TEMPORARY: re.compile(
         r"\.(lock|pid)$|(^|/)(\.locks|xet|\.cache/(pip|uv)|\.gunicorn)(/|$)"
@@ -111,6 +109,8 @@ def _why_not(one: Added, rules: Rules) -> str:
     if one.path.endswith((".incomplete", ".partial", ".part")):
         return UNFINISHED
     if not _OF_A_REPOSITORY.search(one.path) and not WEIGHTS.search(one.path):
+        if is_saved_login(one.path):
+            return "credentials"
         for why, pattern in _BY_NAME.items():
             if pattern.search(one.path):
                 return why

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from idunno.models.known.weights import WEIGHTS
+
 FETCHED_VARIABLE: Final = "IDUNNO_FETCHED"
 """It is set in the processes of a version that has fetched files: to "1", or to the hosts that
 their libraries still probe."""
@@ -38,7 +40,6 @@ _OF_DOWNLOADS: Final = re.compile(
     r"|drive\.(usercontent\.)?google\.com|paddle[\w-]*\.bj\.bcebos\.com|(www\.)?modelscope\.cn|zenodo\.org"
 )
 _CACHE: Final = re.compile(r"(^|/)(\.cache|nltk_data|(site|dist)-packages|\.keras|\.EasyOCR|(models|datasets)--[^/]+)/")
-WEIGHTS: Final = re.compile(r"\.(pth?|onnx|safetensors|gguf|h5|keras|ckpt|tflite|pb|pdiparams)$|model[^/]*\.bin$")
 _OF_TELEMETRY: Final = re.compile(
     r"api\.gradio\.app|checkip\.amazonaws\.com|data\.streamlit\.io|[\w.]+\.posthog\.com|www\.google-analytics\.com"
     r"|pypi\.org|one\.one\.one\.one|dns\.google"

@@ -26,16 +26,13 @@ from idunno.models.kinds.folders import LISTED_MAX
 from idunno.models.kinds.repositories import CONFIG
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import any_tree_of, per_node
+from idunno.models.known import weights
 
 EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"
 NAMED_MAX: Final = 50
 _PATTERNS: Final = Section[set[str]](size_max=8)
 """By the modules that have them. Several steps of a deploy search the same ones."""
 _WILDCARD: Final = re.compile(r"[*?]|\[.*\]")
-_SUFFIXES: Final = (
-    *(".skops", ".onnx", ".ort", ".pt", ".pt2", ".pth", ".torchscript", ".jit", ".ckpt", ".safetensors"),
-    *(".keras", ".h5", ".hdf5", ".tflite", ".gguf", ".mar", ".bento", ".pmml", "saved_model.pb"),
-)
 _BOOSTER: Final = re.compile(
     rb'^(\{\s*"learner"|\{L\0{7}\x07learner|tree\r?\nversion=|CBM1)|\0{7}(gbtree|gblinear|dart)'
 )
@@ -50,7 +47,7 @@ _OF_TRANSFORMERS: Final = re.compile(
 def is_model_file(path: Path) -> bool:
     """Whether the file may hold a model or a fitted step."""
     try:
-        return path.name.lower().endswith(_SUFFIXES) or is_pickle(path) or bool(_BOOSTER.search(head(path, 512)))
+        return path.name.lower().endswith(weights.LOADABLE) or is_pickle(path) or bool(_BOOSTER.search(head(path, 512)))
     except OSError:  # rule 2
         return False
 

@@ -17,10 +17,11 @@ from idunno.models.hosted.volumes import normal_path
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import REQUIREMENTS
+from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import lines_of, name_of
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.started_code import started_code
-from idunno.planner.dockerfiles.libraries import MODULES, PROGRAMS
+from idunno.planner.dockerfiles.libraries import PROGRAMS
 from idunno.planner.needs.code import Code
 from idunno.planner.needs.downloads import Download, downloads_of
 from idunno.planner.needs.kept_files import kept_paths

@@ -114,6 +114,8 @@ def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
     """The user's own options win."""
     if remedy.fetch and options.fetch is None and not options.warm:
         options = replace(options, fetch=True)
+    if remedy.command and not options.command:
+        options = replace(options, command=remedy.command, web="")
     ports = set(options.access.ports) | (set(remedy.ports) - set(options.config.network))
     secrets = dict.fromkeys([*options.access.secrets, *remedy.secrets])
     access = msgspec.structs.replace(options.access, ports=tuple(sorted(ports)), secrets=tuple(secrets))

@@ -27,6 +27,12 @@ class DockerIgnore:
                 return not rule.is_exception
         return False
 
+    def asks_for(self, name: str) -> bool:
+        """Whether an exception names this path, or one below it, and not only by a wildcard."""
+        parts = name.split("/")
+        exceptions = (rule.parts for rule in self._rules if rule.is_exception)
+        return any(one[: len(parts)] == parts or one[:2] == ["**", parts[-1]] for one in exceptions)
+
     def may_include_below(self, folder: str) -> bool:
         """Whether an exception may match something in an excluded folder."""
         return any(rule.is_exception and _positions(rule.parts, folder) for rule in self._rules)

@@ -13,6 +13,7 @@ from idunno.models.findings import Finding, Kind, Remedy
 from idunno.models.images.config import RunConfig
 from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.build import Build
+from idunno.planner.builds.release import unrun_release
 from idunno.planner.projects.commands import commands_of, file_of
 from idunno.planner.projects.differences import bounded, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
@@ -88,6 +89,7 @@ class ContainerStart:
             found += unapplied.of_service(self._build.service, {*supplied, *self._options.build_args})
             found += unapplied.of_build(self._build.service, self._options.build_args)
             found += map(Finding.plain, self._build.project.warnings)
+            found += unrun_release(self._build, self._options)
         if self._build is not None and self._build.written is not None:
             found += self._build.written.findings
         return bounded(found)

@@ -16,28 +16,23 @@ from idunno.base.tasks import stop_if_cancelled
 from idunno.base.text import some_of
 from idunno.models.kinds.folders import LFS_POINTER
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
+from idunno.models.known.credential_files import (
+    ENV_FILE,
+    ENV_TEMPLATE,
+    TOOL_SETTINGS,
+    has_password,
+    is_credential_file,
+    is_credential_store,
+)
 from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.dockerignore import DockerIgnore
 from idunno.planner.projects.folder import HIDDEN, SCANNED_MAX, Folder, is_installed, joined
-from idunno.planner.projects.sending import CREDENTIALS, has_password, is_credential_file
+from idunno.planner.projects.sending import CREDENTIALS
 from idunno.planner.starts.recipes import of_all_stages
 from idunno.planner.starts.shell import lines_of
 
-ENV_FILE: Final = re.compile(r"(.*/)?(\.(flask)?env([._-][^/]*)?|[^/]*\.env)")
 IGNORE_FILES: Final = (".containerignore", ".dockerignore")
-_HIDDEN_CREDENTIALS: Final = re.compile(
-    r"(?i)\.(env(?!iron).*|ssh|aws|azure|gcloud|gcp|oci|kube|gnupg|kaggle|huggingface|terraform.*|netrc|pypirc"
-    r"|boto|s3cfg|my\.cnf|databrickscfg|dockercfg|renviron|modal\.toml|mcp\.json"
-    r"|.*(secret|token(?!izer)|credential|creds|pass(wd|word|\b)|auth|keys?\b|history).*)"
-)
-_CREDENTIAL_PATHS: Final = re.compile(
-    r"(.*/)?(\.docker/config\.json|\.config/(gcloud|gh|rclone)|\.dvc/config\.local|huggingface/(stored_)?tokens?"
-    r"|_netrc|[^/]+\.env(~|\.(bak|backup|old|orig|local)))"
-)
-TEMPLATE: Final = re.compile(r"\.env.*[._-](example|sample|template|dist)")
-_TOOL_SETTINGS: Final = (".flaskenv", ".npmrc", ".yarnrc", ".yarnrc.yml", ".condarc", ".gitconfig", "pip.conf")
-"""A build needs these, and only some hold credentials."""
 _NO_VALUE: Final = re.compile(r"""[^=]*[=:]\s*["']?(\$\{\w+\}|true|false)["']?""")
 _PACKAGE_SCOPE: Final = re.compile(r"""(^|[\s"'/])@""")
 _REMOTES: Final = re.compile(r"(.*/)?\.(git/(modules/.*/)?config|dvc/config(\.local)?)")
@@ -147,7 +142,8 @@ class Selection:
     def _why_not(self, name: str, status: os.stat_result) -> str:
         base, is_named = posixpath.basename(name), name in self._copied
         if _OF_THIS_MACHINE.fullmatch(base):
-            return "" if any(f"{one}/".startswith(f"{name}/") for one in self._copied) else HIDDEN
+            is_copied = any(f"{one}/".startswith(f"{name}/") for one in self._copied)
+            return "" if is_copied or self._docker_ignore.asks_for(name) else HIDDEN
         # A Dockerfile may rely on node_modules, but a Python environment works only where it is.
         if stat.S_ISDIR(status.st_mode) and base != "node_modules" and is_installed(self.context.root / name):
             return "" if is_named else "installed packages"
@@ -155,16 +151,16 @@ class Selection:
 
     def _is_credential(self, name: str, status: os.stat_result) -> bool:
         base = posixpath.basename(name)
-        if TEMPLATE.fullmatch(base):
+        if ENV_TEMPLATE.fullmatch(base):
             return False
-        if _HIDDEN_CREDENTIALS.fullmatch(base) or _CREDENTIAL_PATHS.fullmatch(name):
+        if is_credential_store(name):
             return True
         if not stat.S_ISREG(status.st_mode):
             return False
-        if base in _TOOL_SETTINGS:
+        if base in TOOL_SETTINGS:
             lines = lines_of(self._folder.text(self._in_project(name)))
             return any(map(_sets_credential, lines))
-        return is_credential_file(self._folder, self._in_project(name))
+        return is_credential_file(self._in_project(name), self._folder.text)
 
     def _withhold_link_targets(self) -> None:
         """If .env is a link to config/live, then that file has the credentials."""
@@ -173,7 +169,7 @@ class Selection:
         secret_links = [name for name in links if self._is_credential(name, (root / name).lstat())]
         targets = [Path(os.path.realpath(root / name)) for name in secret_links]
         for name in context.files() if targets else ():
-            if root / name in targets and not self._is_wanted(name) and not TEMPLATE.fullmatch(Path(name).name):
+            if root / name in targets and not self._is_wanted(name) and not ENV_TEMPLATE.fullmatch(Path(name).name):
                 context.withhold(name, CREDENTIALS)
 
     def _withhold_logins(self) -> None:
@@ -186,7 +182,7 @@ class Selection:
 
     def _withhold_passwords(self) -> list[str]:
         """Leave out the files with a password in a URL, and return those that must stay."""
-        found = [name for name in self.context.files() if has_password(self._folder, self._in_project(name))]
+        found = [name for name in self.context.files() if has_password(self._in_project(name), self._folder.text)]
         found = [name for name in found if not self._is_wanted(name)]
         named = set(self._named(found))
         for name in found:
@@ -197,7 +193,7 @@ class Selection:
     def _named(self, names: list[str]) -> list[str]:
         """Those that the Dockerfile or the code mentions, or that a tool opens by itself."""
         bases = {name: posixpath.basename(name.rstrip("/")) for name in names if not _REMOTES.fullmatch(name)}
-        unseen = {base for base in bases.values() if base not in _TOOL_SETTINGS and not _READ_UNNAMED.fullmatch(base)}
+        unseen = {base for base in bases.values() if base not in TOOL_SETTINGS and not _READ_UNNAMED.fullmatch(base)}
         unseen -= _words(self._instructions)
         for source in self.context.files():
             if unseen and source.lower().endswith(_SOURCE_SUFFIXES):

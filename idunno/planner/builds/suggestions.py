@@ -14,11 +14,11 @@ from typing import NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Finding, Gain, offers_in
 from idunno.models.known import pythons
+from idunno.models.known.imports import MODULES
 from idunno.models.requirements.lines import name_of
 from idunno.planner.builds.build import Build, plan_build
 from idunno.planner.builds.own_build import own_build
 from idunno.planner.dockerfiles.base_image import has_newer_syntax
-from idunno.planner.dockerfiles.libraries import MODULES
 from idunno.planner.dockerfiles.serving import SeveralApps
 from idunno.planner.dockerfiles.writing import write_dockerfile
 from idunno.planner.packages.choosing import LISTS

@@ -24,11 +24,11 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.run_files import RunFiles
+from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.models.known.credentials import redacted
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.launches import ContainerStart, expected_config
 from idunno.planner.builds.plans import ContainerPlan
-from idunno.planner.builds.selection import ENV_FILE, TEMPLATE
 from idunno.planner.compat import stored_findings
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
@@ -147,6 +147,6 @@ def _unused_env_file(build: Build, options: ProjectOptions) -> Path | None:
     for name in sorted(names, key=lambda one: (one != ".env", "prod" not in one)):
         path = build.context.root / name
         with suppress(OSError):
-            if os.path.isfile(path) and not TEMPLATE.fullmatch(path.name) and not names_in(path) <= supplied:
+            if os.path.isfile(path) and not ENV_TEMPLATE.fullmatch(path.name) and not names_in(path) <= supplied:
                 return path
     return None

@@ -44,6 +44,8 @@ class Installation:
     lists: dict[str, bytes] = field(default_factory=dict)
     withheld: list[str] = field(default_factory=list)
     """The project's files that have credentials."""
+    in_fingerprint: tuple[str, str] = ("", "")
+    """The command of pip, and what stands for it where builds are compared."""
 
 
 def installation(
@@ -119,7 +121,7 @@ def _by_pip(project: Project, listing: Listing, done: Installation) -> list[str]
         words = ["-r", names[0]] if pip.lines else []
     else:
         lines = list(dict.fromkeys(pip.lines))
-        is_plain = not (done.withheld or any(line.startswith("-") or " --" in line or "$" in line for line in lines))
+        is_plain = not (done.withheld or any(line.startswith("-") or " -" in line or "$" in line for line in lines))
         words = lines if is_plain and len(lines) <= INLINE_MAX else ["-r", _as_secret(lines, done)]
         words += ["-c", _as_secret(pip.constraints, done)] if pip.constraints and lines else []
     if not listing.is_closed:
@@ -132,11 +134,17 @@ def _by_pip(project: Project, listing: Listing, done: Installation) -> list[str]
         return []
     done.before += syntax.copy(copied)
     command = shlex.join(["pip", "install", *(["--find-links", WHEELS] if WHEELS in copied else []), *words])
-    if not listing.preferred:
-        return [command]
-    preferred = ", ".join(listing.preferred)
-    project.notes.append(f"for its older packages or code, it gets {preferred} if that resolves: a pin makes sure")
-    return [f"{{ {command} {shlex.join(_as_wheels(listing.preferred))} || {command}; }}"]
+    if preferred := ", ".join(listing.preferred):
+        project.notes.append(f"for its older packages or code, it gets {preferred} if that resolves: a pin makes sure")
+    limited = _with_limits(command, listing.preferred, listing.needed)
+    done.in_fingerprint = limited, _with_limits(command, listing.in_fingerprint)
+    return [limited]
+
+
+def _with_limits(command: str, *choices: Sequence[str]) -> str:
+    """A command that tries each choice of limits in turn, and last none."""
+    attempts = dict.fromkeys(f"{command} {shlex.join(_as_wheels(limits))}" for limits in choices if limits)
+    return f"{{ {' || '.join(attempts)} || {command}; }}" if attempts else command
 
 
 def _as_wheels(lines: Sequence[str]) -> list[str]:

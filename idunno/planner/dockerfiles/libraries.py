@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from idunno.models.requirements.lines import name_of
-from idunno.planner.packages.known_packages import IMPORTS
 
 COMPILER: Final = "build-essential"
 SYSTEM_PACKAGES: Final = {
@@ -52,40 +51,12 @@ SERVERS: Final = {name: name_of(name) for name in _SERVERS.split()} | {
     "fastapi": "fastapi-cli",
 }
 """The package of each program or worker class that a command may name."""
-_FRAMEWORKS: Final = """aiohttp bentoml bottle cherrypy dash django falcon gradio hypercorn librosa litestar litserve
-pdf2image pydub pytesseract quart sanic sentence_transformers soundfile streamlit tornado ultralytics accelerate
-chromadb diffusers easyocr faster_whisper huggingface_hub langchain langchain_chroma langchain_community langchain_core
-langchain_huggingface langchain_text_splitters pdfplumber pymupdf pypdf PyPDF2 qdrant_client safetensors sentencepiece
-timm tokenizers torchaudio anthropic deep_translator detoxify docx2txt einops fastembed gdown gensim groq gtts keybert
-lancedb langchain_anthropic langchain_classic langchain_google_genai langchain_groq langchain_ollama langchain_openai
-langdetect langgraph moviepy ollama openai peft rank_bm25 textblob tiktoken wordcloud"""
-_OTHER_NAMES: Final = {
-    "rest_framework": "djangorestframework",
-    "docx": "python-docx",
-    "faiss": "faiss-cpu",
-    "fitz": "pymupdf",
-    "open_clip": "open-clip-torch",
-    "pptx": "python-pptx",
-    "speech_recognition": "speechrecognition",
-    "whisper": "openai-whisper",
-}
-MODULES: Final = IMPORTS | {name: name_of(name) for name in _FRAMEWORKS.split()} | _OTHER_NAMES
-"""The packages behind well-known imports."""
 VARIABLES: Final = {
     "gradio": {"GRADIO_ANALYTICS_ENABLED": "False"},
     "streamlit": {"STREAMLIT_SERVER_HEADLESS": "true", "STREAMLIT_BROWSER_GATHER_USAGE_STATS": "false"},
     "bentoml": {"BENTOML_DO_NOT_TRACK": "True"},
 }
 """A container has no network for telemetry, and no terminal for a prompt."""
-BESIDE: Final = {
-    r"gradio==([34]|5\.\d)\.": ("huggingface-hub<1", "pydantic<2.11", "starlette<1"),
-    r"flask==[01]\.": ("jinja2<3.1", "itsdangerous<2.1", "werkzeug<2.1", "markupsafe<2.1"),
-    r"pandas==(1\.|2\.0\b|2\.1\.[01]\b)|scikit-learn==1\.([0-2]|3\.0)\b|torch==(1\.|2\.[0-2]\b)": ("numpy<2",),
-    r"(pandas|scikit-learn)==0\.": ("numpy<1.24",),
-    r"flask==2\.[0-2]\b": ("werkzeug<3",),
-    r"gunicorn==(19|20)\.": ("setuptools<81",),
-}
-"""What old releases need, but do not declare."""
 
 _PORTABLE: Final = """flask flask-cors jinja2 werkzeug itsdangerous markupsafe click fastapi starlette pydantic uvicorn
 gunicorn waitress django djangorestframework requests httpx joblib python-multipart python-dotenv six"""

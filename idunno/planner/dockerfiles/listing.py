@@ -14,10 +14,12 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for, saved_releases
+from idunno.models.known.imports import MODULES
 from idunno.models.requirements import CONSTRAINT, WHEELS, split_hashes
 from idunno.models.requirements.indexes import is_cuda
 from idunno.models.requirements.lines import lines_of, name_of
 from idunno.planner.dockerfiles import libraries, tools
+from idunno.planner.dockerfiles.limits import limits_for, limits_in_fingerprint
 from idunno.planner.dockerfiles.pip_lists import PipList, line_of, missing_package
 from idunno.planner.dockerfiles.project import Project
 from idunno.planner.dockerfiles.serving import Serving
@@ -57,6 +59,10 @@ class Listing:
     """The releases that saved the model files, where the list leaves the choice open."""
     preferred: list[str] = field(default_factory=list)
     """What older code needs, and gets if that resolves."""
+    needed: list[str] = field(default_factory=list)
+    """What it gets otherwise, if that resolves."""
+    in_fingerprint: list[str] = field(default_factory=list)
+    """What stands for these two where builds are compared."""
     spacy_models: list[str] = field(default_factory=list)
     pythons: dict[str, str] = field(default_factory=dict)
     texts: dict[str, str] = field(default_factory=dict)
@@ -203,7 +209,7 @@ def _add_local_for_tool(project: Project, listing: Listing, one: Listed, file: P
 def _add_conda_packages(project: Project, pip: PipList, file: Path) -> None:
     """Only well-known names mean the same on PyPI."""
     text = re.split(r"(?m)^\w", "\n" + file.read_text(errors="replace").partition("dependencies:")[2])[0]
-    known = {name: name for name in (*libraries.MODULES.values(), *libraries.SERVERS.values())} | _OF_CONDA
+    known = {name: name for name in (*MODULES.values(), *libraries.SERVERS.values())} | _OF_CONDA
     taken, missing = {"python", "pip", *map(name_of, pip.lines)}, []
     for name, version in re.findall(r"(?m)^ *- +(?:[\w-]+::)?(\w[\w.-]*)(?:=+(\d+(?:\.\d+)*))?", text):
         if name_of(name) in taken:
@@ -251,7 +257,7 @@ def _add_lacking(
             f"it has no list of packages, so it gets those of its README's `pip install`: {some_of(told, 30)}"
         )
 
-    known = {name.replace("-", "_"): name for name in unselected} | libraries.MODULES
+    known = {name.replace("-", "_"): name for name in unselected} | MODULES
     if project.manifest.source == "README.md":  # every Space has these
         known |= {name: name_of(name) for name in ("spaces", "datasets", "huggingface_hub")}
     needed = {known[name] for name in found.imported if name in known} | set(_servers(serving))
@@ -330,16 +336,20 @@ def _is_left_open(release: str, listing: Listing, found: Survey) -> bool:
 
 
 def _choose_releases(listing: Listing, found: Survey) -> None:
-    """Sets `saved` and `preferred`."""
+    """Sets `saved`, and the limits of the other packages."""
     wanted = [OUTDATED[name] for name in sorted(found.imported & OUTDATED.keys())]
     for release, *beside in preferences_for(found.models, listing.requirements):
         is_published = ".dev" not in release
         if name_of(release) in listing.names and is_published and _is_left_open(release, listing, found):
             listing.saved.append(release)
             wanted += [line.removeprefix(CONSTRAINT) for line in beside]
-    lines = [line.lower().replace(" ", "") for line in (*listing.packages, *listing.added)]
-    for pin, needs in libraries.BESIDE.items():
-        if any(re.match(pin, line) for line in lines):
-            wanted += needs
     pinned = {name_of(line) for line in listing.requirements if _PIN.match(line)}
-    listing.preferred = [line for line in dict.fromkeys(wanted) if name_of(line) not in pinned]
+
+    def with_wanted(limits: list[str]) -> list[str]:
+        return [line for line in dict.fromkeys([*wanted, *limits]) if name_of(line) not in pinned]
+
+    constraints = [line for line in listing.pip.constraints if name_of(line) in listing.names]
+    lines = [*listing.requirements, *constraints, *wanted]
+    listing.preferred = with_wanted(limits_for(lines))
+    listing.needed = with_wanted(limits_for(lines, only_needs=True))
+    listing.in_fingerprint = with_wanted(limits_in_fingerprint([*listing.packages, *listing.added]))

@@ -58,11 +58,13 @@ class WrittenDockerfile:
     hidden: tuple[str, ...] = field(repr=False)
     """The credentials among them, which the build's output must not show."""
     serving: Serving
+    in_fingerprint: tuple[str, str]
+    """As in Installation."""
 
     @property
     def portable_text(self) -> str:
         """Without what depends on this machine's settings for pip, to compare two builds."""
-        return _OF_THIS_MACHINE.sub("", self.text)
+        return _OF_THIS_MACHINE.sub("", self.text.replace(*self.in_fingerprint, 1))
 
 
 def write_dockerfile(
@@ -120,6 +122,7 @@ def _written(project: Project) -> WrittenDockerfile:
         access.secrets | packages.lists,
         tuple(sorted(filter(None, access.hidden), key=len, reverse=True)),
         serving,
+        packages.in_fingerprint,
     )
 
 

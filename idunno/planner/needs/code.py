@@ -17,6 +17,7 @@ from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.syntax_trees import N, nodes_of, per_node, tree_of, walk
 from idunno.planner.needs import config_files
+from idunno.planner.needs.model_names import DefaultValues, SeparateValues
 from idunno.planner.needs.values import AppValues, argument_of
 from idunno.planner.projects.folder import PARSED_BYTES_MAX, TESTS, Folder, joined, parents
 from idunno.planner.starts.python_code import is_main_test
@@ -146,11 +147,22 @@ class Code:
 
     @cached_property
     def _paths(self) -> AppValues:
+        return self._read_by(AppValues)
+
+    @cached_property
+    def separate(self) -> AppValues:
+        return self._read_by(SeparateValues)
+
+    @cached_property
+    def defaults(self) -> AppValues:
+        return self._read_by(DefaultValues)
+
+    def _read_by(self, reader: type[AppValues]) -> AppValues:
         texts = (node.value for node in self._nodes_of(ast.Constant) if isinstance(node.value, str))
         named = {posixpath.basename(text) for text in texts if text.endswith(config_files.SUFFIXES)}
         paths = [path for path in self.files.values() if path.name in named][: config_files.FILES_MAX]
         entries = [entry for path in paths for entry in config_files.entries_in(path)]
-        return AppValues({f"{BY_FILE}/{name}": tree for name, tree in self.trees.items()}, self._variables, entries)
+        return reader({f"{BY_FILE}/{name}": tree for name, tree in self.trees.items()}, self._variables, entries)
 
     @cached_property
     def _calls(self) -> list[Call]:

@@ -5,17 +5,21 @@ from __future__ import annotations
 import ast
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from itertools import islice, product
 from typing import Final, NamedTuple
 
-from idunno.base.text import one_line
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import one_line, some_of
 from idunno.models.kinds.syntax_trees import nodes_of
+from idunno.models.known.weights import WEIGHTS, WEIGHTS_URL
 from idunno.planner.needs.code import BY_FILE, Call, Code, dotted
 
 DOWNLOADS_MAX: Final = 50
 VARIANTS_MAX: Final = 8
 """Of one call, whose arguments may have several values."""
+SPARE_MODELS_MAX: Final = 1
+"""With more beside an app's defaults, the printed command fetches only those."""
 _BY_NAME: Final = (
     r"(?!torch\.nn\.).*\.(from_pretrained|from_hparams)|sentence_transformers\..*(Transformer|Encoder)"
     r"|huggingface_hub\.\w+_download|whisperx?\.load_model|faster_whisper\.WhisperModel|clip\.load|ultralytics\.[A-Z]\w+"
@@ -31,6 +35,9 @@ _NAME_KEYWORDS: Final = (
     *("model", "name", "model_name", "model_id", "repo_id", "source", "repo_or_dir"),
     *("model_name_or_path", "pretrained_model_name_or_path", "model_size_or_path"),
 )
+_PLAIN_WORD: Final = re.compile(r"[A-Za-z_]+|(b?float|u?int|fp|bf)\d\w*|[\d.]+")
+_OF_THE_HUB: Final = ("transformers.", "diffusers.", "peft.", "huggingface_hub.")
+"""Their models have an owner, or a name such as gpt2 or bert-base-cased."""
 _PIPELINE: Final = r"transformers\.(pipelines\.)?pipeline"
 _IF_PRETRAINED: Final = r"torchvision\.models\..*|timm\.create_model|doctr\.models\.\w+|open_clip\.create_model\w*"
 _UNLESS_UNTRAINED: Final = r"(tensorflow\.)?keras\.applications\.(\w+\.)?[A-Z]\w+"
@@ -53,8 +60,7 @@ _OF_NLTK: Final = {
 }
 """The data behind a call, for old and new releases."""
 _REQUEST: Final = r"(requests|httpx)\.get|urllib\.request\.urlopen"
-_WEIGHTS: Final = re.compile(r"\.(pth?|bin|onnx|safetensors|gguf|h5|keras|ckpt|pkl|joblib|tflite|npy|zip|gz)(\?|$)")
-_OF_A_NETWORK: Final = re.compile(r"(\.(pth?|onnx|safetensors|gguf|h5|ckpt|pb)|model[\w-]*\.bin)$")
+_DATA_URL: Final = re.compile(r"\.(npy|zip|gz)(\?|$)")
 _DECIDES_FILES: Final = re.compile(
     r"revision|subfolder|filename|weights|lang|task|model_file|.*_(dir|folder|root|directory|patterns)"
 )
@@ -71,23 +77,81 @@ class Download(NamedTuple):
     """A Python program that repeats it, in the app's working directory; "" if none is known."""
 
 
-def downloads_of(code: Code) -> list[Download]:
-    found = [*_named_models(code), *_built_in_models(code), *_nltk_data(code), *_urls(code)]
+class Narrowing(NamedTuple):
+    """The values of `--fetch-only`, and the models that they leave out."""
+
+    only: tuple[str, ...] = ()
+    spare: tuple[str, ...] = ()
+
+
+def downloads_of(code: Code, only: Collection[str] = ()) -> list[Download]:
+    """`only`: a call that can load one of these models is repeated for no other."""
+    found = [*_named_models(code, only), *_built_in_models(code), *_nltk_data(code), *_urls(code)]
     return list({(one.what, one.code): one for one in found}.values())[:DOWNLOADS_MAX]
 
 
-def _named_models(code: Code) -> Iterator[Download]:
+def narrowed(code: Code, only: Collection[str]) -> Narrowing:
+    """Raises InvalidArgument for a model that the code does not name."""
+    choices = [_models(code, call) for call in code.calls(f"{_BY_NAME}|{_PIPELINE}")]
+    every = list(dict.fromkeys(name for names in choices for name in names))
+    if unknown := [name for name in only if name not in every]:
+        how = f"choose among {some_of(every, 10)}" if every else "omit it"
+        raise InvalidArgument(f"--fetch-only names {some_of(unknown)}, for which the code has no call: {how}")
+    fetched = {name for names in choices for name in _chosen(names, only)}
+    return Narrowing(tuple(only), tuple(name for name in every if name not in fetched))
+
+
+def narrowed_to_defaults(code: Code) -> Narrowing:
+    """Empty unless `--fetch` would go far beyond them."""
+    only, needed = list[str](), set[str]()
+    for call in code.calls(f"{_BY_NAME}|{_PIPELINE}"):
+        names, argument = _models(code, call), _name_argument(call)
+        if argument and len(names) > 1 and _programs(code, call, {}):
+            defaults = _chosen(names, code.defaults.values(argument))
+            needed.update(defaults)
+            only += defaults if len(defaults) == 1 else ()
+    narrowing = narrowed(code, dict.fromkeys(only))
+    return narrowing if len(narrowing.spare) > SPARE_MODELS_MAX and needed.isdisjoint(narrowing.spare) else Narrowing()
+
+
+def _chosen(names: list[str], only: Collection[str]) -> list[str]:
+    return [name for name in names if name in only] or names
+
+
+def _name_argument(call: Call) -> ast.expr | None:
+    return call.argument(1 if call.name.endswith(".pipeline") else 0, *_NAME_KEYWORDS)
+
+
+def _models(code: Code, call: Call) -> list[str]:
+    """Those that a call may download."""
+    argument = _name_argument(call)
+    if argument is None or _is_set(call.argument(None, "local_files_only")):
+        return []
+    remote = [name for name in code.strings(argument) if _is_remote(code, call, name)]
+    return [name for name in remote if not _is_stray(code, call, argument, name)]
+
+
+def _is_stray(code: Code, call: Call, argument: ast.expr, name: str) -> bool:
+    """Whether a string only seems to reach a call. Its form cannot tell `cpu` from `base`."""
+    if isinstance(argument, ast.Constant) or not _PLAIN_WORD.fullmatch(name):
+        return False
+    return call.name.startswith(_OF_THE_HUB) or name not in code.separate.values(argument)
+
+
+def _named_models(code: Code, only: Collection[str]) -> Iterator[Download]:
     loads = code.calls(_BY_NAME)
-    has_weights = any(map(_OF_A_NETWORK.search, code.files))
+    has_weights = any(map(WEIGHTS.search, code.files))
     for call in (*loads, *code.calls(_PIPELINE)):
         if _is_set(call.argument(None, "local_files_only")):
             continue
         is_pipeline = call.name.endswith(".pipeline")
-        argument = call.argument(1 if is_pipeline else 0, *_NAME_KEYWORDS)
+        argument = _name_argument(call)
         if argument is None:
             yield from _repeated(code, call, f"the default model of {_short(call)}")
-        elif names := code.strings(argument):
-            remote = [one for one in names if _is_remote(code, call, one)]
+        elif any(
+            code.has(one, call.file) or not _is_stray(code, call, argument, one) for one in code.strings(argument)
+        ):
+            remote = _chosen(_models(code, call), only)
             for name in remote[:VARIANTS_MAX]:
                 yield from _repeated(code, call, name, argument)
             yield from (_download(call, name) for name in remote[VARIANTS_MAX:])
@@ -143,7 +207,8 @@ def _urls(code: Code) -> Iterator[Download]:
         urls = [text for one in arguments for text in code.strings(one) if re.match(r"https?://[^/]+/", text)]
         for url in urls:
             name = posixpath.basename(url.partition("?")[0])
-            if (call in to_files or _WEIGHTS.search(url)) and not code.has(name, call.file):
+            is_file = call in to_files or WEIGHTS_URL.search(url) or _DATA_URL.search(url)
+            if is_file and not code.has(name, call.file):
                 yield _download(call, name if "." in name else f"a file by {_short(call)}")
 
 

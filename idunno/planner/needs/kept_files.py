@@ -16,6 +16,7 @@ from idunno.models.hosted.companions import has_companions
 from idunno.models.hosted.volumes import check_volume, normal_path
 from idunno.models.kinds.code_paths import UNKNOWN
 from idunno.models.kinds.syntax_trees import nodes_of
+from idunno.models.known import weights
 from idunno.planner.needs.code import BY_FILE, Call, Code
 from idunno.planner.projects.folder import joined
 
@@ -25,7 +26,6 @@ _FILE_URL: Final = re.compile(r"(?:sqlite|duckdb)(?:\+\w+)?:///([^?]+)")
 _ADDS_VECTORS: Final = r".*\.(add|upsert|insert|(add|from)_(documents|texts)|upload_\w+|create_table)"
 _OPENS_STORE: Final = r"chromadb\.PersistentClient|lancedb\.connect"
 _LISTS_FOLDER: Final = r"os\.(listdir|scandir|walk)|.*(send_from_directory|Directory(Loader|Reader))"
-_OF_A_VERSION: Final = re.compile(r"(\.(html|js|css|pth?|onnx|safetensors|gguf|h5|keras|joblib)|model[^/]*\.pkl)$")
 _STATE: Final = (".json", ".jsonl", ".csv")
 _BESIDE_AN_INDEX: Final = (*_STATE, ".pkl", ".pickle", ".npy", ".txt")
 
@@ -53,7 +53,7 @@ def kept_paths(code: Code, directory: str) -> list[KeptPath]:
 
 def _obstacle(code: Code, path: str, directory: str) -> str:
     name = joined(directory, path)
-    if shipped := next(filter(_OF_A_VERSION.search, _files_in(code, name)), ""):
+    if shipped := next(filter(weights.OF_A_VERSION.search, _files_in(code, name)), ""):
         return f"a volume there would keep {shipped} from changing"
     if _is_removed(code, name, directory):
         return "the code removes that folder, which a volume does not allow"

@@ -10,7 +10,7 @@ from typing import Final
 from idunno.models.kinds.code_paths import UNKNOWN, CodePaths
 from idunno.planner.needs.config_files import Entry
 
-_CHOICES: Final = {"Dropdown": 0, "Radio": 0, "selectbox": 1, "radio": 1, "select_slider": 1}
+CHOICES: Final = {"Dropdown": 0, "Radio": 0, "selectbox": 1, "radio": 1, "select_slider": 1}
 """The widgets of Gradio and Streamlit, each with the position of its choices."""
 _EVENTS: Final = ("Interface", "click", "change", "submit", "upload", "then")
 """These take a function, and the widgets whose values Gradio passes to it."""
@@ -51,8 +51,8 @@ class AppValues(CodePaths):
 
     def _evaluate(self, node: ast.expr) -> Iterable[str]:
         match node:
-            case ast.Call(ast.Attribute(attr=widget)) if widget in _CHOICES:
-                return self._union(filter(None, [argument_of(node, _CHOICES[widget], "choices", "options")]))
+            case ast.Call(ast.Attribute(attr=widget)) if widget in CHOICES:
+                return self._union(filter(None, [argument_of(node, CHOICES[widget], "choices", "options")]))
             case ast.Attribute(attr=field) if field in self._fields:
                 return [self._fields[field]]
         keys = _keys(node)
@@ -75,6 +75,11 @@ def argument_of(call: ast.Call, position: int | None, *keywords: str) -> ast.exp
     if position is not None and position < len(call.args):
         return call.args[position]
     return next((one.value for one in call.keywords if one.arg in keywords), None)
+
+
+def name_in(node: ast.expr) -> str:
+    """The last step of a look-up; "" for other expressions."""
+    return _keys(node)[-1]
 
 
 def _keys(node: ast.expr) -> tuple[str, ...]:

@@ -26,12 +26,13 @@ from idunno.models.kinds.files import REQUIREMENTS, made_file, requirements_in
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for
 from idunno.models.kinds.usage import modules_of, used_models
+from idunno.models.known.imports import IMPORTS
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX
 from idunno.models.requirements.indexes import CUDA_NOTICE, TORCH_NOTE, is_cuda, is_pypi, private, shown
 from idunno.models.requirements.install_options import InstallOptions, read_options
 from idunno.models.requirements.lines import lines_in, lines_of, merged, name_of
 from idunno.planner.packages import package_lists
-from idunno.planner.packages.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
+from idunno.planner.packages.known_packages import OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
 from idunno.planner.packages.own_package import PROJECT_FILES
 from idunno.planner.packages.package_lists import INCLUDES, INDEX, SETTINGS
 from idunno.planner.packages.selection import DEVELOPMENT, Listed, Selection

@@ -1,31 +1,11 @@
-"""The packages behind well-known imports. Another import's name may be a stranger's on PyPI."""
+"""What the choice of a project's packages knows of common ones."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from idunno.models.requirements.lines import name_of
+from idunno.models.known.imports import IMPORTS
 
-_SAME_NAME: Final = """aiofiles boto3 catboost category_encoders cloudpickle dill fastapi feature_engine flasgger flask
-flask_cors flask_login flask_restful flask_restx flask_sqlalchemy flask_wtf gevent httpx jinja2 joblib keras lightgbm
-loguru marshmallow matplotlib mlflow nltk numpy onnxruntime openpyxl pandas plotly polars prometheus_client pyarrow
-pydantic pydantic_settings pymongo redis requests scipy seaborn shap spacy sqlalchemy starlette statsmodels tensorflow
-torch torchvision tqdm transformers uvicorn waitress werkzeug wtforms xgboost"""
-IMPORTS: Final = {module: name_of(module) for module in _SAME_NAME.split()} | {
-    "PIL": "pillow",
-    "bs4": "beautifulsoup4",
-    "cv2": "opencv-python-headless",
-    "dotenv": "python-dotenv",
-    "imblearn": "imbalanced-learn",
-    "psycopg2": "psycopg2-binary",
-    "skimage": "scikit-image",
-    "sklearn": "scikit-learn",
-    "yaml": "pyyaml",
-    "pydantic/EmailStr": "email-validator",
-    **dict.fromkeys(("fastapi/File", "fastapi/Form", "fastapi/UploadFile"), "python-multipart"),
-    **dict.fromkeys(("fastapi/templating", "starlette/templating"), "jinja2"),
-}
-"""By module or name, with slashes for dots."""
 NAMES: Final = frozenset(IMPORTS.values())
 PICKLED: Final = ("catboost", "category_encoders", "imblearn", "lightgbm", "pandas", "sklearn", "xgboost")
 """The modules that are looked for in pickles."""

@@ -31,6 +31,7 @@ SETTINGS: Final = ("pyproject.toml", "uv.toml", "Pipfile", "pip.conf", "pip.ini"
 _CONDA_BUILD: Final = re.compile(r"file:.*_\d{10,13}/work\b(?:.*/\w+-(\d[\w.]*)-.*\.whl)?")
 """Where `pip freeze` says that a package of conda came from, with its version if that shows."""
 _INDEXES: Final = ("-i", INDEX, "--extra-index-url")
+_INDEX_OPTION: Final = re.compile(r"\s(-[if]|--((extra-)?index-url|find-links|trusted-host|no-index|pre)\b)")
 _PIPFILE_SETTINGS: Final = ("source", "requires", "scripts", "pipenv")
 _WITHOUT_EFFECT: Final = ("--trusted-host", "--prefer-binary", "--only-binary", "--no-binary", "--require-hashes")
 
@@ -94,6 +95,8 @@ def links_at(place: str, file: Path) -> Listed:
 def listed_in(line: str, folder: Path) -> Listed:
     """From a line as pip reads it."""
     bare, hashes = split_hashes(line)
+    if option := _INDEX_OPTION.search(bare):
+        return replace(listed_in(bare[: option.start()], folder), hashes=hashes, has_index_option=True)
     requirement, _, marker = map(str.strip, bare.partition(";"))
     is_stored_form = wheel_of(requirement) and not (marker or hashes)
     if len(bare) > 1000 or is_stored_form or not re.search(r"[@/\\]|^\.|\.whl$", requirement):

@@ -43,6 +43,8 @@ class Listed:
     """The names of the files that a lock has hashes for, if it tells them."""
     python: str = ""
     """The specifier of the Pythons that a lock allows for it."""
+    has_index_option: bool = False
+    """Its line goes on with one, which pip accepts and ignores."""
     is_virtual: bool = False
     """It is a folder of the project that its tool does not install."""
 

@@ -145,6 +145,8 @@ class StoredList:
 
     def _from_index(self, one: Listed, file: Path) -> Listed | None:
         name = name_of(one.requirement)
+        if one.has_index_option:
+            self.notes.append(f"the option after {name} in {file} is ignored, as by pip: it needs a line of its own")
         if name == "sklearn":
             self.notes.append(f"sklearn in {file} is read as scikit-learn")
             return Listed("scikit-learn", one.markers)

@@ -62,12 +62,12 @@ def may_have_app(module: Path) -> bool:
 
 
 @per_folder
-def apps_in(folder: Folder, env: Mapping[str, str]) -> list[App]:
-    """`env`: the deployer's variables, which a command may read."""
+def apps_in(folder: Folder, env: Mapping[str, str], tested: Mapping[str, str | None] | None = None) -> list[App]:
+    """`env`: the deployer's variables, which a command may read. `tested`: as in Shell."""
     found = _defined_apps(folder)
     started: dict[tuple[str, str], App] = {}
     used: list[Recipe] = []
-    for command in commands_in(folder, env):
+    for command in commands_in(folder, env, tested):
         is_preparation = command.recipe in used
         for app in _started_by(folder, command, found):
             known = started.get(key := (app.file, app.expression))

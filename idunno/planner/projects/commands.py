@@ -49,6 +49,7 @@ class Command:
     """The source and the value of each variable that the command sets."""
     others: list[Step]
     """What else it runs, as `python train.py` in `python train.py && gunicorn app:app`."""
+    step: Step
 
     @property
     def source(self) -> str:
@@ -68,6 +69,8 @@ class Command:
 
     def is_safer_than(self, other: Command) -> bool:
         """Whether both import the app, and this one lets fewer requests overlap."""
+        if self.step.runs is False:
+            return False
         own, theirs = self.server, other.server
         return PYTHON not in (own.program, theirs.program) and 0 < own.threads < (theirs.threads or math.inf)
 
@@ -107,20 +110,28 @@ def recipes_in(folder: Folder) -> list[Recipe]:
     return declared + hidden + scripts
 
 
-def commands_in(folder: Folder, env: Mapping[str, str]) -> Iterator[Command]:
+def commands_in(
+    folder: Folder, env: Mapping[str, str], tested: Mapping[str, str | None] | None = None
+) -> Iterator[Command]:
     """`env`: the deployer's variables."""
     for recipe in recipes_in(folder):
-        yield from commands_of(folder, recipe, env)
+        yield from commands_of(folder, recipe, env, tested)
 
 
-def commands_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> Iterator[Command]:
-    """The steps of a recipe that may start an app, the last one first."""
-    shell = Shell({**recipe.env, **env}, partial(_shell_script, folder, recipe))
+def commands_of(
+    folder: Folder, recipe: Recipe, env: Mapping[str, str], tested: Mapping[str, str | None] | None = None
+) -> Iterator[Command]:
+    """The steps of a recipe that may start an app, the last one first. Those that do not run with
+    these variables come after all others. `tested`: as in Shell."""
+    tested = {name: value for name, value in (tested or {}).items() if name not in env}
+    read_script = partial(_shell_script, folder, recipe)
+    shell = Shell({**recipe.env, **env}, read_script, tested, has_env_file=bool(recipe.env_files))
     steps = list(shell.steps(recipe.source, recipe.entrypoint + recipe.command))
     if not steps and "APP_MODULE" in recipe.env:  # the base image has the command
         steps = [Step(recipe.source, ("gunicorn", recipe.env["APP_MODULE"]), "")]
     variables = {**recipe.env, **{name: value for name, (_, value) in shell.exported.items()}, **env}
-    for step in reversed(steps):
+    skipped_first = sorted(steps, key=lambda one: one.runs is not False)
+    for step in reversed(skipped_first):
         if (server := servers.invocation(step.source, step.words)) is None:
             continue
         server = _configured(folder, recipe, step, server, variables)
@@ -132,11 +143,12 @@ def commands_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> Itera
         exported = dict(shell.exported)
         for option in (one for one in server.options if one.name == "env"):
             exported |= {name: (option.source, value) for name, value in assignments([option.value]).items()}
-        yield Command(recipe, *target, working, server, exported, [one for one in steps if one is not step])
+        others = [one for one in steps if one is not step and (one.runs is not False or step.runs is False)]
+        yield Command(recipe, *target, working, server, exported, others, step)
 
 
 def steps_of(folder: Folder, recipe: Recipe, env: Mapping[str, str]) -> list[Step]:
-    """All programs that a recipe's command runs."""
+    """All programs that a recipe's command runs, in any branch."""
     shell = Shell({**recipe.env, **env}, partial(_shell_script, folder, recipe))
     return list(shell.steps(recipe.source, recipe.entrypoint + recipe.command))
 

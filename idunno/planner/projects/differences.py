@@ -102,6 +102,14 @@ def _of_start(declared: Declarations, given: Given) -> Iterator[Finding]:
             yield _of_option(folder, option)
     if command is None:
         return
+    if not command.step.runs:
+        why = (
+            "idunno cannot tell whether its branch runs"
+            if command.step.runs is None
+            else "with these variables, its branch does not run"
+        )
+        fate = f"is followed as a guess, because {why}"
+        yield _quoting(folder, Kind.COMMAND, command.step.source, command.step.words, fate, Gain.COMMANDS)
     for step in command.others:
         yield from _of_program(folder, step.source, step.words)
     if command.directory not in (None, given.directory):
@@ -182,6 +190,10 @@ def _of_recipe(folder: Folder, recipe: Recipe, given: Given) -> Iterator[Finding
             yield _quoting(folder, Kind.BUILD_STEP, source, words, fate, Gain.COMMANDS)
     for file in () if given.has_env_file else recipe.env_files:
         yield unread_env_file(source, file)
+    if recipe.release:
+        yield _quoting(
+            folder, Kind.COMMAND, source, ["release:", *recipe.release.split()], "is not started", Gain.COMMANDS
+        )
     for companion in recipe.companions:
         yield _quoting(folder, Kind.SERVICE, source, companion.split(), "is not started")
     yield from unapplied.of_service(recipe, given.variables)

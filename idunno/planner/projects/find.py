@@ -10,6 +10,7 @@ import os
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +20,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.base.text import some_of
+from idunno.models import model_toml
 from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, findings_of
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, find_model, kind
@@ -29,6 +31,7 @@ from idunno.models.kinds.launch import Launch, Start
 from idunno.models.kinds.repositories import Choices
 from idunno.models.kinds.run_files import RunFiles
 from idunno.models.known import pythons
+from idunno.models.known.credential_files import ENV_FILE, ENV_TEMPLATE
 from idunno.planner.compat import stored_findings
 from idunno.planner.packages.choosing import LISTS, Packages, cannot_install, packages_of
 from idunno.planner.packages.selection import DEVELOPMENT
@@ -42,9 +45,7 @@ from idunno.planner.projects.web_app import web_version
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
 
-_ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
 _READS_ENV_FILE: Final = re.compile(r"""DOTENV|ENV_FILE|READ_ENV|BASESETTINGS|\.ENV[\w.]*["']""")
-_TEMPLATES: Final = (".example", ".sample", ".template", ".dist")
 
 
 def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -75,7 +76,7 @@ def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) 
 
 def _chosen_in(folder: Folder, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
     path = folder.root
-    every = [] if api or choices else apps.apps_in(folder, options.variables)
+    every = [] if api or choices else _apps(folder, options)
     likely = apps.likeliest(folder, apps.named(folder, every, options.web) if options.web else every)
     if options.web or options.route or options.prefers_app:
         return _of_app(folder, likely, every, options)
@@ -107,6 +108,17 @@ def _unserved_code(folder: Folder) -> Iterator[Finding]:
         yield msgspec.structs.replace(app, text=f"only the model file is served; {app}")
     if draft := draft_advice(folder.root, folder.files):
         yield Finding.plain(f"only the model file is served; {draft}")
+
+
+def _apps(folder: Folder, options: ProjectOptions) -> list[App]:
+    """A start script may also test the variables of model.toml, and secrets."""
+    tested: dict[str, str | None] = {}
+    with suppress(InvalidArgument, OSError):  # the plan reports these files
+        tested |= model_toml.of_folder(folder.root).env
+        if options.env_file and options.env_file.is_file():
+            tested |= dict.fromkeys(names_in(options.env_file))
+    tested |= dict.fromkeys([*options.config.secrets, *options.access.secret_names])
+    return apps.apps_in(folder, options.variables, tested)
 
 
 def _only_model(
@@ -144,7 +156,7 @@ def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) ->
             found = replace(found, findings=[*found.findings, *saved_models.unserved_script(path)])
         return _finished(path, found, Launch(), options, is_discovered=False)
     folder = folder_for(project_of(path), options)
-    every, name = apps.apps_in(folder, options.variables), os.path.relpath(path, folder.root)
+    every, name = _apps(folder, options), os.path.relpath(path, folder.root)
     own = [app for app in every if app.file == name]
     if options.web:
         web = options.web if ":" in options.web else f"{name}:{options.web}"
@@ -282,6 +294,8 @@ def _finished(
     if folder is not None and folder.skipped.get(entry) == IGNORE:
         raise InvalidArgument(f"{IGNORE} names {entry}, which is the model in {root}: deploy another file")
     found = _without_env_file(found, options.env_file)
+    if folder is not None:
+        found = _without_credential_stores(folder, found, launch, options)
     if kind(found.runtime).runs_code:
         found = replace(found, other_pythons=_other_pythons(launch, folder, entry))
         packages = packages_of(root, entry, found.files, options, is_discovered=is_discovered, modules=found.modules)
@@ -320,6 +334,24 @@ def _without_env_file(found: FoundModel, env_file: Path | None) -> FoundModel:
     private = {file.name: "--env-file" for file in found.files if file.path and file.path.samefile(env_file)}
     files = [file for file in found.files if file.name not in private]
     return replace(found, files=files, left_out={**found.left_out, **private})
+
+
+def _without_credential_stores(
+    folder: Folder, found: FoundModel, launch: Launch, options: ProjectOptions
+) -> FoundModel:
+    values = [*found.run_files.toml.env.values(), *options.variables.values(), *(launch.start or Start()).arguments]
+    if options.env_file and options.env_file.is_file():
+        values.append(options.env_file.read_text(errors="ignore"))
+    unnamed = sending.unnamed_stores(folder, [file.name for file in found.files], values)
+    if not (withheld := [name for name in unnamed if name not in options.kept_files]):
+        return found
+    how = f"if the code needs one, `!{withheld[0]}` in {IGNORE} sends it, for all users to read"
+    return replace(
+        found,
+        files=[file for file in found.files if file.name not in withheld],
+        left_out={**found.left_out, **dict.fromkeys(withheld, sending.CREDENTIALS)},
+        findings=[*found.findings, Finding.plain(f"left out as credentials: {some_of(withheld)}; {how}")],
+    )
 
 
 def _with_packages(found: FoundModel, launch: Launch, packages: Packages) -> tuple[FoundModel, Launch]:
@@ -380,7 +412,7 @@ def _other_pythons(launch: Launch, folder: Folder | None, entry: str) -> list[st
 
 
 def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, options: ProjectOptions) -> FoundModel:
-    names = [name for name, why in found.left_out.items() if why != IGNORE and _ENV_FILE.search(name)]
+    names = [name for name, why in found.left_out.items() if why != IGNORE and ENV_FILE.fullmatch(name)]
     unused = [root / name for name in names if folder is None or _may_read(folder, found.modules, name)]
     if root.suffix == ".py" and (beside := root.with_name(".env")).is_file():
         unused.append(beside)
@@ -410,7 +442,7 @@ def _may_read(folder: Folder, modules: Sequence[str], env_file: str) -> bool:
     if not modules or not folder.is_readable(env_file):
         return True
     is_above_code = any(parents(env_file)[0] in parents(name) for name in modules)
-    if is_above_code and not env_file.endswith(_TEMPLATES):
+    if is_above_code and not ENV_TEMPLATE.fullmatch(env_file):
         return True
     code = "".join(map(folder.text, modules)).upper()  # pydantic's settings ignore case
     names = re.findall(r"(?m)^\s*(?:export )?(\w+)\s*=", folder.text(env_file))

@@ -3,8 +3,11 @@
 # Rule 1: credentials stay behind even if the code names them. Only .idunnoignore sends them.
 # Rule 2: data, notebooks, tests and build files are sent only if the app names them. All else is
 #         sent, since a library may open it.
+# Rule 3: tools' logins and copies of env files are sent only if the code names them, also from a
+#         model's folder. Earlier releases sent them, so a project may rely on one.
 from __future__ import annotations
 
+import os
 import posixpath
 import re
 from collections import Counter
@@ -20,6 +23,7 @@ from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.usage import FileNames, is_model_file
+from idunno.models.known.credential_files import CONFIGURATION, has_password, is_credential_file, is_credential_store
 from idunno.planner.projects.folder import HIDDEN, TESTS, Folder, joined, parents
 
 CREDENTIALS: Final = "credentials"
@@ -27,14 +31,6 @@ PLACEHOLDER: Final = ".keep"
 PLACEHOLDERS_MAX: Final = 50
 SMALL_BYTES_MAX: Final = 10_000_000
 """A lookup table, rather than training data."""
-_CREDENTIALS: Final = re.compile(
-    r"(?i).*\.(env|key|p12|pfx|ppk|jks|keytab|tfvars|tfstate.*)|id_(rsa|dsa|ecdsa|ed25519)|kubeconfig|pip\.conf"
-    r"|(.*[._-])?(secrets?|credentials?|creds|passwords?|(api|access)[_-]?keys?)(\.(json|ya?ml|toml|ini|cfg|txt|csv))?"
-    r"|(client_secret.*|token|kaggle)\.json"
-)
-_PRIVATE_KEY: Final = re.compile(r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY")
-_PASSWORD: Final = re.compile(r"://[\w.%-]{0,99}:[^\s/@{}$<%]{1,200}@")
-_CONFIGURATION: Final = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 _PAGES: Final = re.compile(r"(?i)(^|/)(static|templates?|public|assets)/")
 _WRITTEN: Final = re.compile(r"^(?!.*static/)(.*/)?(uploads?|logs?)/|\.log$")
 """An app names these by a pattern because it writes them."""
@@ -71,7 +67,7 @@ def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variabl
         for pattern in {re.sub(r"^([.*]*/)+", "", joined(one)) for one in patterns} - own:
             if re.search(r"^[^\[]*\w", pattern) and pattern.removesuffix("/*") not in own:
                 found.update(name for name in names.matching(f"*/{pattern}") if not _WRITTEN.search(name))
-        if not (new := {name for name in found - read if name.endswith(_CONFIGURATION)}):
+        if not (new := {name for name in found - read if name.endswith(CONFIGURATION)}):
             return found
         read |= new
         words = _words([folder.text(name) for name in new])
@@ -147,17 +143,31 @@ def exposed(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
     names = [
         file.name for file in sent if file.path and file.name in folder.files and not folder.ignore.sends(file.name)
     ]
-    return [name for name in names if is_credential_file(folder, name) or has_password(folder, name)]
+    stores = credential_stores(folder, names)
+    return [
+        name
+        for name in names
+        if name in stores or is_credential_file(name, folder.text) or has_password(name, folder.text)
+    ]
 
 
-def is_credential_file(folder: Folder, name: str) -> bool:
-    base = posixpath.basename(name)
-    may_be_key = name.endswith((".pem", ".txt", *_CONFIGURATION)) or "." not in base
-    return bool(_CREDENTIALS.fullmatch(base) or (may_be_key and _PRIVATE_KEY.search(folder.text(name))))
+def credential_stores(folder: Folder, names: Collection[str]) -> list[str]:
+    """The files of rule 3 among these. If .env is a link to config/live, then that file is one."""
+    links = [name for name in (*folder.skipped, *folder.files) if is_credential_store(name)]
+    targets = {os.path.realpath(folder.root / name) for name in links if os.path.islink(folder.root / name)}
+    root = folder.root.resolve()
+    folders = tuple(f"{name}/" for name in folder.folders if is_credential_store(name))
+    found = (name for name in names if name in links or name.startswith(folders) or str(root / name) in targets)
+    return [name for name in found if name in folder.files and not folder.ignore.sends(name)]
 
 
-def has_password(folder: Folder, name: str) -> bool:
-    return name.endswith((".py", ".txt", *_CONFIGURATION)) and bool(_PASSWORD.search(folder.text(name)))
+def unnamed_stores(folder: Folder, sent: Collection[str], values: Sequence[str]) -> list[str]:
+    """Those that neither a sent module nor one of the deployer's `values` names."""
+    if not (stores := credential_stores(folder, sent)):
+        return []
+    modules = [name for name in sent if name.endswith(".py") and name in folder.files]
+    named = named_files(folder, modules, CodePaths({name: folder.any_tree(name) for name in modules}), values)
+    return [name for name in stores if name not in named]
 
 
 def _why_not(folder: Folder, name: str, is_named: bool, only_named: bool) -> str:
@@ -169,9 +179,9 @@ def _why_not(folder: Folder, name: str, is_named: bool, only_named: bool) -> str
             why = ""
         if why or only_named:
             return why or "not named by the app"
-        if not name.endswith(".py") and has_password(folder, name):
+        if not name.endswith(".py") and has_password(name, folder.text):
             return CREDENTIALS
-    return CREDENTIALS if is_credential_file(folder, name) else ""
+    return CREDENTIALS if is_credential_file(name, folder.text) else ""
 
 
 def summary(left_out: Mapping[str, str], sent: Collection[str]) -> Iterator[str]:

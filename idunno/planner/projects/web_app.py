@@ -23,9 +23,11 @@ from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import GUNICORN, RUNSERVER, START_SINCE, Launch, Start
 from idunno.models.kinds.survey_cache import Section
 from idunno.models.kinds.usage import used_files
+from idunno.models.known import weights
+from idunno.models.known.credential_files import PRODUCTION_ENV_FILE
 from idunno.models.known.credentials import redacted
+from idunno.models.known.imports import IMPORTS
 from idunno.planner.packages.choosing import LISTS
-from idunno.planner.packages.known_packages import IMPORTS
 from idunno.planner.projects import scripts, sending, starting
 from idunno.planner.projects.apps import App, json_routes
 from idunno.planner.projects.declarations import Declarations
@@ -37,8 +39,6 @@ from idunno.planner.runs.supplied import names_in
 from idunno.planner.starts.private_values import secrets_of_environment, secrets_of_sandbox
 from idunno.planner.starts.servers import PYTHON
 
-_MODEL: Final = re.compile(r"(?i)[^*]*\w\.(pkl|pickle|joblib|sav|bin|skops|onnx|pth?|h5|hdf5|keras|cbm|ubj|bst|tflite)")
-_ENV_FILE: Final = re.compile(r"\.env(\.prod\w*)?$")
 _MARKED: Final = Section[CodePaths](size_max=2)
 _BY_FILE: Final = "<project>"
 """Marks the paths that begin with `__file__`, which do not depend on the working directory."""
@@ -87,7 +87,7 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         if same := _meant(folder, app, name, list(sent)):
             sent[name] = model_file(folder.files[same], name)
             notes.append(f"{same} is also sent as {name}, where the app looks for it")
-        elif _MODEL.fullmatch(path):
+        elif weights.OF_AN_APP.fullmatch(path):
             lacks.append(Finding(Kind.MISSING_FILE, "", _missing_model(folder, path, modules), subject=path))
     if redacted(arguments := " ".join(start.arguments)) != arguments:
         text = f"every user can read the arguments of {start.script}, which may hold credentials: use `--secret`"
@@ -96,7 +96,7 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
         notes.append(f"symbolic links point outside {folder.root}, and their targets are uploaded: {some_of(links)}")
     if not options.route and (routes := json_routes(folder, modules)):
         notes.append(f"if POST {routes[0]} has no side effects, add `--route {routes[0]}` for retries and batch jobs")
-    files = sorted(sent.values(), key=lambda file: (file.name != app.file, not _MODEL.fullmatch(file.name)))
+    files = sorted(sent.values(), key=lambda file: (file.name != app.file, not weights.OF_AN_APP.fullmatch(file.name)))
     files += sending.placeholders(folder, sent, code)
     version = 0 if app.expression else START_SINCE  # an earlier worker could not even import it
     found = FoundModel(
@@ -150,7 +150,9 @@ def _modules(declared: Declarations, given: Sequence[str]) -> list[str]:
 
 def _used(folder: Folder, modules: Sequence[str]) -> list[str]:
     """Also the modules of pickles, and of imports that need the code's own changes of sys.path."""
-    sources = {name: path for name, path in folder.files.items() if name.endswith(".py") or _MODEL.fullmatch(name)}
+    sources = {
+        name: path for name, path in folder.files.items() if name.endswith(".py") or weights.OF_AN_APP.fullmatch(name)
+    }
     used = [name for name in used_files(sources, modules, set(sources)) if name.endswith(".py")]
     return [name for name in used if name in modules or not TESTS.search(name)]
 
@@ -295,7 +297,7 @@ def _unsent_for_secrets(folder: Folder, unnamed: set[str], secrets: Sequence[str
         return
     for name in (*folder.skipped, *folder.files):
         path = folder.root / name
-        if not _ENV_FILE.search(name) or not path.is_file():
+        if not PRODUCTION_ENV_FILE.fullmatch(name) or not path.is_file():
             continue
         try:
             text = _text_of(path) if names_in(path).intersection(secrets) else ""

@@ -54,6 +54,8 @@ class Recipe:
     """The keys for RunSettings."""
     declared: Recipe | None = field(default=None, repr=False, compare=False)
     """A service without what it takes from its Dockerfile, which differs for another target."""
+    release: str = ""
+    """The line that a platform runs before a new version starts."""
     error: str = ""
     """Why the file cannot be read."""
     is_error_fatal: bool = False
@@ -84,6 +86,8 @@ def of_procfile(source: str, text: str) -> Recipe:
         name, _, command = line.partition(":")
         if name.strip() == "web":
             recipe.command = in_shell(command)
+        elif name.strip() == "release":
+            recipe.release = command.strip()
         elif command:
             recipe.companions.append(line)
     return recipe

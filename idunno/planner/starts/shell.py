@@ -1,4 +1,4 @@
-"""Shell text as a list of simple commands. Conditions are not evaluated: all branches count."""
+"""Shell text as a list of simple commands. All branches count here; steps.py follows them."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ Words: TypeAlias = tuple[str, ...]
 
 LINES_MAX: Final = 2000
 ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
-_SUBSTITUTION: Final = r"\$\((?:[^()]|\((?:[^()]|\([^()]*\))*\))*\)|`[^`]*`"
+SUBSTITUTION: Final = r"\$\((?:[^()]|\((?:[^()]|\([^()]*\))*\))*\)|`[^`]*`"
 _TOKEN: Final = re.compile(
     r"(?P<skipped>#.*|[\d&]?>+\s*(?:&\d|/dev/\w+))"  # a comment, or a redirection that makes no file
     r"|[\d&]?[<>]+\s*[^\s;&|]*"
     r"|(?P<operator>[;&|]+)"
-    rf"""|(?:{_SUBSTITUTION}|"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s;&|<>])+"""
+    rf"""|(?:{SUBSTITUTION}|"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s;&|<>])+"""
 )
 _KEYWORD: Final = re.compile(r"if|then|else|elif|fi|while|until|do|done|esac|[!{}]|[^(=]+\)")  # or a label of `case`
 

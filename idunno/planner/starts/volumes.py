@@ -9,14 +9,11 @@ from typing import Final
 
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.changed_files import how_to_keep, is_data, volumes_for
+from idunno.models.known import weights
 
 _NOT_WRITTEN: Final = re.compile(
     r"/(etc|run|var/run|usr/lib)/.*|.*\.(env|sock|ya?ml|toml|ini|conf|pem)|.*/node_modules"
 )
-_OF_A_VERSION: Final = re.compile(
-    r".*\.(py|html|js|css|pt|pth|onnx|safetensors|gguf|h5|keras|joblib)|.*model[^/]*\.pkl"
-)
-"""A volume would hide the next version of such a file."""
 
 
 def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *, in_container: bool) -> Finding:
@@ -50,4 +47,5 @@ def _as_the_app_sees_it(origin: str, target: str, workdir: str, *, in_container:
 
 
 def _has_code(place: str, files: Collection[str]) -> bool:
-    return place == "." or any(f"{name}/".startswith(f"{place}/") and _OF_A_VERSION.fullmatch(name) for name in files)
+    inside = (name for name in files if f"{name}/".startswith(f"{place}/"))
+    return place == "." or any(name.endswith(".py") or weights.OF_A_VERSION.search(name) for name in inside)

@@ -8,6 +8,7 @@ from types import FrameType
 from typing import Final
 
 from idunno.models.hosted.downloads import is_download_host
+from idunno.models.known.weights import WEIGHTS_URL
 
 _DOWNLOADS: Final = (
     r"huggingface_hub\.(file_download|_snapshot_download):|(torch\.hub|nltk\.downloader|tiktoken\.load|wget):"
@@ -18,7 +19,6 @@ _PROBES: Final = (
     r"torch\.hub:_parse_repo_info|ultralytics\.utils:is_online|transformers\.safetensors_conversion:"
     r"|huggingface_hub\.utils\._telemetry:"
 )
-_WEIGHTS: Final = r"[^?]*\.(pth?|bin|onnx|safetensors|gguf|h5|keras|ckpt|pkl|joblib|tflite|weights|caffemodel)(\?|$)"
 
 
 def is_download(frames: Iterable[FrameType]) -> bool:
@@ -38,4 +38,6 @@ def _asks_for_weights(frame: FrameType) -> bool:
     if frame.f_code.co_name not in ("get", "urlopen") or not isinstance(url := frame.f_locals.get("url"), str):
         return False
     parts = re.match(r"https?://([^/]+)(.*)", url)
-    return parts is not None and (is_download_host(parts[1]) or re.match(_WEIGHTS, parts[2]) is not None)
+    return parts is not None and (
+        is_download_host(parts[1]) or WEIGHTS_URL.search(parts[2].partition("?")[0]) is not None
+    )

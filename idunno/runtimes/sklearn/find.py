@@ -16,21 +16,13 @@ from idunno.models.kinds.contents import PICKLES, first, head, members, pieces
 from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.releases import numbers_of
+from idunno.models.known.imports import IMPORTS
 from idunno.models.requirements.lines import pinned
 from idunno.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, xgboost_version
 
 SUFFIXES: Final = (".skops", *PICKLES)
-PACKAGES: Final = {
-    "sklearn": "scikit-learn",
-    "xgboost": "xgboost",
-    "lightgbm": "lightgbm",
-    "catboost": "catboost",
-    "statsmodels": "statsmodels",
-    "imblearn": "imbalanced-learn",
-    "category_encoders": "category-encoders",
-    "feature_engine": "feature-engine",
-    "cloudpickle": "cloudpickle",
-}
+_PICKLED: Final = "sklearn xgboost lightgbm catboost statsmodels imblearn category_encoders feature_engine cloudpickle"
+PACKAGES: Final = {module: IMPORTS[module] for module in _PICKLED.split()}
 """Modules that pickled models often hold, with their packages."""
 _MODULES: Final = {package: re.compile(rb"%b\.[a-z_]" % name.encode()) for name, package in PACKAGES.items()}
 NUMPY_2_SINCE: Final = {"scikit-learn": [1, 4, 2], "catboost": [1, 2, 8]}

@@ -21,9 +21,9 @@ from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
 from idunno.models.kinds.releases import numbers_of
+from idunno.models.known import undeclared
 from idunno.models.requirements import CONSTRAINT, NEVER, NO_DEPS, RELAX, WHEELS, applying, split_hashes
 from idunno.models.requirements.lines import name_of
-from idunno.worker.environments import undeclared
 from idunno.worker.environments.preferences import Wanted
 
 SINGLE_STEPS: Final = 4

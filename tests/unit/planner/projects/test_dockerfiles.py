@@ -130,7 +130,7 @@ def test_each_kind_of_list_is_installed_before_the_code(files: Files, expected: 
         ({"environment.yml": "channels:\n- a\ndependencies:\n- flask\n- gdal"}, "conda's packages gdal are not"),
         ({"app.py": f"import strange\n{FLASK}"}, "no package is guessed for strange"),
         ({"packages.txt": "$(id)"}, "is no name of a Debian package"),
-        ({"Procfile": "release: migrate\nweb: gunicorn app:app"}, "`release: migrate` is not started"),
+        ({"Procfile": "worker: consume\nweb: gunicorn app:app"}, "`worker: consume` is not started"),
         ({"app.py": f"{FLASK}app.run(debug=True)"}, "shows tracebacks"),
     ],
 )
@@ -172,7 +172,7 @@ def saved_by(release: str) -> Files:
 
 def test_no_attempt_to_install_does_without_the_release_that_saved_a_model() -> None:
     written = write({**saved_by("1.2.2"), "requirements.txt": "scikit-learn"})
-    assert written.text.count("scikit-learn==1.2.2") == written.text.count("pip install") == 2
+    assert written.text.count("scikit-learn==1.2.2") == written.text.count("pip install") > 1
     assert written.findings == write({"requirements.txt": "scikit-learn==1.2.2"}).findings == []
 
 

@@ -1,5 +1,6 @@
 """What a project's code shows that it needs, and the one command that supplies it all."""
 
+import shlex
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -359,3 +360,38 @@ def test_a_dockerfile_that_copies_from_above_is_deployed_by_its_path():
 )
 def test_a_word_of_the_project_becomes_no_option(files):
     assert "--volume" not in str(printed(APP | {"app.py": FLASK} | files))
+
+
+@pytest.mark.parametrize(
+    ("release", "options", "first"),
+    [
+        ("python migrate.py", {}, "python migrate.py"),
+        ("migrate --password $PASSWORD", {"container": True, "web": "app:app"}, "migrate --password $PASSWORD"),
+        ("cd db; migrate", {"container": True}, "( cd db; migrate )"),
+        ("migrate # all", {"container": True}, "bash -c 'migrate # all'"),
+        ("migrate pg://me:sesame@db", {"container": True}, ""),
+    ],
+)
+def test_a_procfiles_release_runs_before_its_server(release, options, first):
+    files = APP | {"app.py": FLASK, "Procfile": f"release: {release}\nweb: gunicorn app:app"}
+    command = f"{first} && gunicorn app:app"
+    assert printed(files, **options) == ([f"{DEPLOY} --container --command {shlex.quote(command)}"] if first else [])
+    assert printed({}, container=True, command=command) == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def pick(): return 'base', 'cpu'\nname, device = pick()",
+        "M = {'a': ('base', 'float16')}\nname = M[input()][0]",
+        "M = {'a': {'id': 'base'}}\nform = {'id': 'upload'}\nname = M[input()]['id']",
+        "C = {'size': 'base', 'dtype': 'float'}\nname = C.get(input())",
+        "name = 'base'\nButton(name='upload')",
+        "C = {'size': None}\nC['size'] = 'base'\nname = C['size']",
+        "class Settings: pass\nname = Settings(size='base').size",
+    ],
+)
+def test_a_word_that_only_stands_near_a_models_name_is_not_fetched(source):
+    assert [one.what for one in downloads_of(code_of(f"import whisper\n{source}\nwhisper.load_model(name)"))] == [
+        "base"
+    ]

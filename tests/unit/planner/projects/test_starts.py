@@ -107,8 +107,23 @@ def test_a_named_app_is_served_beside_the_one_that_its_script_runs():
 
 
 def test_of_two_servers_the_one_with_fewer_threads_is_followed():
-    start = launch({"start.sh": "if [ $LIVE ]; then gunicorn app:app; else flask run; fi"}).start
-    assert (start.threads, len(start.differences)) == (1, 1)
+    start = launch({"start.sh": "if [ -f live ]; then gunicorn app:app; else flask run; fi"}).start
+    assert (start.threads, len(start.differences)) == (1, 2)  # the guess, and the other line
+
+
+@pytest.mark.parametrize(
+    ("files", "options", "app", "is_guess"),
+    [
+        ({}, {}, "live:app", False),
+        ({}, {"env": {"MODE": "dev"}}, "app:app", False),
+        ({"model.toml": "[env]\nMODE = 'dev'"}, {}, "app:app", False),
+        ({".env": "MODE=dev"}, {"env_file": Path(".env")}, "app:app", True),
+    ],
+)
+def test_the_deploys_variables_choose_a_scripts_branch(files, options, app, is_guess):
+    script = 'if [ "$MODE" != dev ]; then gunicorn --threads 4 live:app; else gunicorn app:app; fi'
+    found = launch({"live.py": FLASK, "start.sh": script, **files}, **options)
+    assert (found.app, bool(found.start.differences)) == (app, is_guess)
 
 
 @pytest.mark.parametrize(

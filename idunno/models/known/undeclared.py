@@ -1,4 +1,6 @@
-"""What old releases of common packages need, but do not say in their metadata."""
+"""What old releases of common packages need, but do not say in their metadata.
+
+Workers apply it to the sandbox, and the planner to the Dockerfiles that it writes."""
 
 from __future__ import annotations
 
@@ -23,15 +25,19 @@ NEEDS: Final = {
     "flask-wtf<1.2": "werkzeug<3 flask<3",
     "flasgger<0.9.7": "flask<2.3",
     "gensim<4.3.3": "numpy<2 scipy<1.13",
+    "gradio<5.10": "huggingface-hub<1 pydantic<2.11 starlette<1",
+    "gunicorn<21": "setuptools<81",
     "imbalanced-learn<0.11": "scikit-learn<1.3",
     "jinja2<3": "markupsafe<2.1",
     "matplotlib<3.8.4": "numpy<2",
     "onnxruntime<1.19": "numpy<2",
     "opencv-python<4.10.0.84": "numpy<2",
     "opencv-python-headless<4.10.0.84": "numpy<2",
+    "pandas<1": "numpy<1.24",
     "pandas<2.2.2": "numpy<2",
     "pyarrow<16": "numpy<2",
     "scikit-image<0.23": "numpy<2",
+    "scikit-learn<1": "numpy<1.24",
     "scikit-learn<1.4.2": "numpy<2",
     "scipy<1.13": "numpy<2",
     "statsmodels<0.14.2": "numpy<2",
@@ -40,19 +46,22 @@ NEEDS: Final = {
 """Without these, a release fails as a whole."""
 
 CONTEMPORARIES: Final = {
-    "flask<2": "werkzeug<2",
+    "flask<2": "werkzeug<2 markupsafe<2.1",
     "lightgbm<4.6": "scikit-learn<1.6",
     "lightgbm<4.4": "numpy<2",
     "scikit-learn<1.2": "pandas<2 scipy<1.11",
     "scikit-learn<1.4.2": "scipy<1.14",
     "scikit-learn<1.8": "pandas<3",
     "statsmodels<0.14.5": "scipy<1.16",
+    "torch<2.3": "numpy<2",
     "xgboost<1.6": "pandas<2",
     "xgboost<2.1": "numpy<2",
     "xgboost<2.1.4": "scikit-learn<1.6",
     "xgboost<3.2": "pandas<3",
 }
 """Without these, parts of a release fail, or code of its time. No pin moves for them."""
+OPTIONAL: Final = ("pandas", "scikit-learn")
+"""The contemporaries that those releases do not install themselves."""
 
 SETUPTOOLS: Final = "setuptools<82"
 """Many packages import pkg_resources, which every environment had until Python 3.12."""
