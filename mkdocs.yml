@@ -89,6 +89,7 @@ nav:
           - reference/packages.md
           - reference/web-apps.md
           - reference/containers.md
+          - reference/compose.md
           - reference/fetch.md
           - reference/volumes.md
           - reference/links.md

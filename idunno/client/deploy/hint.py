@@ -26,6 +26,7 @@ from idunno.planner.runs.supplied import with_name
 
 if TYPE_CHECKING:  # these would slow other commands
     from idunno.planner.advice.attempts import Attempt
+    from idunno.planner.advice.neighbors import Neighbor
     from idunno.planner.advice.whole_command import WholeCommand
 
 FINDINGS_MAX: Final = 500
@@ -81,15 +82,21 @@ class Hint:
         """The message to show, with all that is lacking in each command that it offers."""
         lines = with_name(message, self._options.model).split("\n")
         offers = {offer.command: offer for offer in offers_in(self._findings())} if self.is_on else {}
-        return "\n".join(self._whole(offers[line]) if line in offers else line for line in lines)
+        shown, covered = [], set[str]()
+        for line in lines:
+            if line not in offers:
+                shown.append(line)
+            elif os.path.normpath(offers[line].path) not in covered:
+                shown.append(self._whole(offers[line], covered))
+        return "\n".join(shown)
 
-    def _whole(self, offer: Offer) -> str:
+    def _whole(self, offer: Offer, covered: set[str]) -> str:
         from idunno.planner.advice.whole_command import completed_offer
 
         commands = []
         with _optional():
             commands = self._allowed(completed_offer(offer, self._own()))
-        return _lines(commands) or offer.command
+        return _lines(commands, covered) or offer.command
 
     def _findings(self) -> list[Finding]:
         return [*(self._attempt.findings if self._attempt else ()), *self.observed]
@@ -107,7 +114,7 @@ class Hint:
         own = self._own()
         commands = self._better_commands(own)
         if not commands:
-            return ""
+            return self._of_other_services(own)
         findings = [guess for one in commands for guess in one.attempt.guesses if with_plan or guess not in own.guesses]
         if with_plan:
             findings += [one for one in commands[0].remaining() if one not in self.observed]
@@ -117,7 +124,15 @@ class Hint:
             return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
         self.choices = commands
         instead = ". For that, run this instead" if offers_in(own.findings) and not with_plan else ""
-        return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", _lines(commands)])
+        return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", _lines(commands, set())])
+
+    def _of_other_services(self, own: Attempt) -> str:
+        """For an app that lacks nothing itself."""
+        from idunno.planner.advice.whole_command import completed
+
+        if self._is_declared or offers_in(own.findings) or not _neighbors(own):
+            return ""
+        return f"To run the whole project:\n\n{_lines(self._allowed([completed(own)]), set())}"
 
     def add_to(self, error: IdunnoError) -> None:
         self.observed.extend(findings_of(error))
@@ -193,8 +208,26 @@ class Hint:
         return ", ".join(f"`{key} = {json.dumps(value)}`" for key, value in values.items() if value)
 
 
-def _lines(commands: Sequence[WholeCommand]) -> str:
-    return "\n".join(line for one in commands for line in one.lines())
+def _lines(commands: Sequence[WholeCommand], covered: set[str]) -> str:
+    """`covered` gets the Dockerfiles of their other services, which are no alternatives to them."""
+    from idunno.planner.advice.whole_project import project_lines
+
+    lines = []
+    for command in commands:
+        if os.path.normpath(command.options.path) not in covered:
+            neighbors = _neighbors(command.attempt)
+            covered.update(os.path.normpath(one.options.path) for one in neighbors)
+            lines += project_lines(command, neighbors)
+    return "\n".join(lines)
+
+
+def _neighbors(attempt: Attempt) -> list[Neighbor]:
+    from idunno.planner.advice.neighbors import neighbors_of
+
+    with _optional():
+        if not IS_TRIAL.get():
+            return neighbors_of(attempt)
+    return []
 
 
 def _shown(guesses: Sequence[Finding]) -> list[str]:

@@ -112,9 +112,6 @@ class Loader:
         declared = mapping(service.definition.get("environment"), "environment")
         known = {name: value for name, value in declared.items() if value} | self._project_variables
         for entry in {one["path"].text: one for one in items(service.definition.get("env_file"))}.values():
-            is_optional = "required" in entry and not is_true(entry["required"])
-            if is_optional and not os.path.isfile(self._root / entry["path"].text):
-                continue
             if "format" in entry:
                 raise Unreadable("`format` of `env_file` is not supported")
             name = self._name_of(entry["path"])
@@ -128,10 +125,15 @@ class Loader:
         self._project_variables, services = variables, {}
         for name, definition in self._merged_files(files, _Scope(directory, variables)).items():
             scope = self._scopes[name]
-            services[name] = service_of(name, definition, directory, scope.variables)
+            env_files = list(filter(self._is_needed, items(definition.get("env_file"))))
+            services[name] = service_of(name, definition | {"env_file": env_files}, directory, scope.variables)
         profiles = {one.strip() for one in lookup("COMPOSE_PROFILES", variables).text.split(",")}
         started = [name for name, service in services.items() if _is_started(service, profiles)]
         return Project(files, set(self._reads), services, started)
+
+    def _is_needed(self, env_file: Definition) -> bool:
+        is_required = "required" not in env_file or is_true(env_file["required"])
+        return is_required or os.path.isfile(self._root / env_file["path"].text)
 
     def _project_name(self, files: Sequence[str], variables: Mapping[str, Value]) -> Value:
         for file in reversed(files):

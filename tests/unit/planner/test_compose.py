@@ -227,6 +227,39 @@ def test_a_bad_env_file_is_refused_and_not_quoted():
     assert PRIVATE not in str(error.value)
 
 
+def printed_commands(path: str, **options) -> list[str]:
+    try:
+        text = idunno.plan_deploy("shop", path, **options).hint
+    except InvalidArgument as error:
+        text = str(error)
+    return [line.removeprefix("  idunno ") for line in text.splitlines() if line.startswith("  idunno ")]
+
+
+@pytest.fixture
+def two_services(monkeypatch: pytest.MonkeyPatch):
+    Path("../shop").mkdir()
+    monkeypatch.chdir("../shop")
+    service("ports: ['80:8000']", "\n  page: {build: page, ports: [8501]}\n  db: {image: postgres}", build="api")
+    write({"api/app.py": APP, "api/Dockerfile": DOCKERFILE, "api/requirements.txt": "flask"})
+    write({"page/ui.py": "import requests, streamlit\nrequests.get('http://api:8000/')"})
+    write({"page/Dockerfile": "FROM python\nCOPY . .\nCMD streamlit run ui.py"})
+
+
+@pytest.mark.parametrize(("path", "in_container"), [(".", None), (".", True), ("api/Dockerfile", True)])
+def test_a_page_is_deployed_after_its_api_with_a_link(two_services, path, in_container):
+    own, *others = printed_commands(path, container=in_container)
+    assert own.startswith("deploy shop ")
+    assert others == ["config shop-page --link api=shop:8000", "deploy shop-page page/Dockerfile --container"]
+
+
+def test_an_api_is_deployed_after_the_page_that_calls_it(two_services):
+    assert printed_commands("page/Dockerfile") == [
+        "deploy shop page/Dockerfile --container",
+        "deploy shop-api api/Dockerfile --container",
+        "config shop --link api=shop-api:8000",
+    ]
+
+
 ALIASES = "".join(f"x-{n + 1}: &a{n + 1} [*a{n}, *a{n}, *a{n}]\n" for n in range(30))
 
 
