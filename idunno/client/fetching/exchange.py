@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 import httptools
@@ -9,6 +10,7 @@ import httptools
 from idunno.client.fetching.reaching import Streams
 from idunno.client.fetching.start import Response
 from idunno.models.fetched.warm import WarmRequest
+from idunno.runtimes.web.container.response_heads import repaired
 
 START_BYTES: Final = 4096
 PIECE_BYTES: Final = 64 * 1024
@@ -42,7 +44,8 @@ async def exchange(streams: Streams, request: WarmRequest, *, reads_all: bool = 
     """Raises OSError."""
     (source, target), reader = streams, _Reader()
     target.write(_head(request) + request.body)
-    while piece := await source.read(PIECE_BYTES):
+    piece = await _repaired_start(source)
+    while piece:
         try:
             reader.parser.feed_data(piece)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
@@ -50,9 +53,20 @@ async def exchange(streams: Streams, request: WarmRequest, *, reads_all: bool = 
                 raise ConnectionError("the response is not plain HTTP") from None
         if reader.is_complete or (reader.response.status and (request.method == "HEAD" or not reads_all)):
             return reader.response
+        piece = await source.read(PIECE_BYTES)
     if reader.is_framed or not reader.response.status:
         raise ConnectionError("the server has closed the connection")
     return reader.response
+
+
+async def _repaired_start(source: asyncio.StreamReader) -> bytes:
+    """The response up to the end of its head at least, as a worker would accept it."""
+    start = b""
+    while len(start) < PIECE_BYTES and (piece := await source.read(PIECE_BYTES)):
+        start += piece
+        if (whole := repaired(start)) is not None:
+            return whole
+    return start
 
 
 def _head(request: WarmRequest) -> bytes:

@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 import httptools
 
 from idunno.models.hosted.web import Headers
+from idunno.runtimes.web.container.response_heads import repaired
 
 Address: TypeAlias = tuple[str, int]
 READ_BYTES: Final = 64 * 1024
@@ -40,8 +41,8 @@ class Connection:
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket, self._loop = connected, asyncio.get_running_loop()
-        self._parser = httptools.HttpResponseParser(self)
-        self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)  # as browsers and curl
+        self._parser = self._new_parser()
+        self._start = b""  # of a response, until its head is parsed
         self._changed = asyncio.Event()
         self._unsent: memoryview | None = None
         self._body = bytearray()
@@ -164,7 +165,14 @@ class Connection:
         else:
             self.close("closed the connection without a response")
 
+    def _new_parser(self) -> httptools.HttpResponseParser:
+        parser = httptools.HttpResponseParser(self)
+        parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True)  # as browsers and curl
+        return parser
+
     def _parse(self, data: bytes) -> None:
+        if not self.status:
+            self._start += data
         self._head_bytes += len(data)
         self._changed.set()
         try:
@@ -172,7 +180,7 @@ class Connection:
         except httptools.HttpParserUpgrade as upgrade:
             self._on_upgrade(data[upgrade.args[0] :])
         except httptools.HttpParserError:
-            self.close("sent a response that is not valid HTTP/1.1")
+            self._on_invalid()
         if self.is_complete or self._error:
             return
         # A server with Nagle's algorithm sends the rest only after our ACK, which would take 40 ms.
@@ -182,6 +190,15 @@ class Connection:
         elif len(self._body) > BUFFER_BYTES:
             self._is_paused = True
             self._loop.remove_reader(self._socket.fileno())
+
+    def _on_invalid(self) -> None:
+        """A parser repeats its error for further bytes, so this runs until the head has ended."""
+        start = repaired(self._start)
+        if self._error or start == self._start:
+            self.close("sent a response that is not valid HTTP/1.1")
+        elif start is not None:
+            self._parser, self._start, self._head_bytes = self._new_parser(), b"", 0
+            self._parse(start)
 
     def _on_upgrade(self, rest: bytes) -> None:
         if self.may_upgrade and not self.status:
@@ -203,8 +220,17 @@ class Connection:
         if not self.status:  # else it is a trailer
             name = name.lower()
             self.headers.append((name, value.rstrip()))
-            if name == b"content-length" or (name == b"transfer-encoding" and b"chunked" in value.lower()):
+            if name == b"content-length":
                 self.is_framed = True
+            elif name == b"transfer-encoding":
+                self._on_codings(set(value.lower().replace(b",", b" ").split()))
+
+    def _on_codings(self, codings: set[bytes]) -> None:
+        """The header ends at this hop, so the client could not decode the body."""
+        self.is_framed |= b"chunked" in codings
+        if codings - {b"chunked", b"identity"}:
+            self.close("sent a Transfer-Encoding other than chunked, where it should use Content-Encoding")
+            raise Broken(self._error)
 
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
@@ -213,6 +239,7 @@ class Connection:
         if status < 200:
             return
         self.status, self._keeps_alive = status, self._parser.should_keep_alive()
+        self._start = b""
         if self._is_head or status in (204, 304):
             self.is_complete = self.is_framed = True
             self._keeps_alive = False  # some servers send a body all the same
