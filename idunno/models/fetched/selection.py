@@ -38,6 +38,7 @@ _BY_NAME: Final = {
     ),
 }
 _OF_A_REPOSITORY: Final = re.compile(r"(^|/)(models|datasets|spaces)--[^/]+/(blobs|snapshots|refs|\.no_exist)/")
+_HUB_METADATA: Final = re.compile(r"(?P<folder>(.*/)?)\.cache/huggingface/download/(?P<name>.+)\.metadata")
 _OF_A_MODEL: Final = re.compile(
     r"(model|weights)[^/]*\.(pkl|joblib|np[yz]|bin|dat|zip|t?gz|tar)$|\.model$"
     r"|(vocab|tokenizer|tokens_map|config|modules|safetensors\.index)\.json$|(vocab|merges|labels|classes)\.txt$"
@@ -73,13 +74,15 @@ def select(added: Sequence[Added], rules: Rules) -> Selection:
     files = [one for one in added if not one.is_folder and one.path not in left_out]
     left_out |= dict.fromkeys(_of_databases(files, {one.path for one in added if one.is_folder}), DATABASE)
     left_out |= dict.fromkeys(_state_in_volume(files, rules), VOLUME)
+    for path in _of_local_snapshots(added, left_out):
+        left_out.pop(path, None)
     remaining = {one.path: one for one in added if one.path not in left_out}
     for link in files:
         if link.link and not _leads_to_a_file(link, remaining, rules.existing):
             left_out.setdefault(link.path, "links to files that are not stored")
 
     # An app may take an empty folder for a finished download, so only those with files are kept.
-    files = [one for one in files if one.path not in left_out]
+    files = [one for one in added if not one.is_folder and one.path not in left_out]
     needed = {folder for one in files for folder in folders_above(one.path)}
     kept = [*files, *(one for one in added if one.is_folder and one.path in needed)]
     check_limits(len(kept), sum(one.size for one in kept))
@@ -148,13 +151,30 @@ def _contains(one: Added, values: Sequence[bytes]) -> bool:
 
 def _is_hub_blob(one: Added) -> bool:
     """A file that has the hub's hash as its name is as the hub has sent it."""
-    name = posixpath.basename(one.path)
-    if not _OF_A_REPOSITORY.search(one.path):
-        return False
-    hasher = hashlib.sha256() if len(name) == 64 else hashlib.sha1(b"blob %d\0" % one.size, usedforsecurity=False)
+    return bool(_OF_A_REPOSITORY.search(one.path)) and _has_etag(one, posixpath.basename(one.path))
+
+
+def _of_local_snapshots(added: Sequence[Added], left_out: Collection[str]) -> list[str]:
+    """Those left out that the hub has sent to a `local_dir`, and that the app has not changed.
+    Offline, its library refuses a snapshot that lacks any file."""
+    candidates = {one.path: one for one in added if one.path in left_out}
+    paths = []
+    for metadata in added:
+        parts = _HUB_METADATA.fullmatch(metadata.path)
+        if parts is None or (file := candidates.get(parts["folder"] + parts["name"])) is None:
+            continue
+        match next(metadata.pieces(), b"").decode(errors="replace").split():
+            case [_commit, etag, *_] if _has_etag(file, etag):
+                paths += [file.path, metadata.path]
+    return paths
+
+
+def _has_etag(one: Added, etag: str) -> bool:
+    """The hub's is a large file's SHA-256, and else Git's hash."""
+    hasher = hashlib.sha256() if len(etag) == 64 else hashlib.sha1(b"blob %d\0" % one.size, usedforsecurity=False)
     for piece in one.pieces():
         hasher.update(piece)
-    return hasher.hexdigest() == name
+    return hasher.hexdigest() == etag
 
 
 def _of_databases(files: Sequence[Added], new_folders: Collection[str]) -> list[str]:

@@ -11,7 +11,10 @@ FETCHED_VARIABLE: Final = "IDUNNO_FETCHED"
 """It is set in the processes of a version that has fetched files: to "1", or to the hosts that
 their libraries still probe."""
 OFFLINE_VARIABLE: Final = "HF_HUB_OFFLINE"
-ONLINE_VARIABLES: Final = dict.fromkeys((OFFLINE_VARIABLE, "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE"), "0")
+ONLINE_VARIABLES: Final = {
+    **dict.fromkeys((OFFLINE_VARIABLE, "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE"), "0"),
+    "HF_HUB_DISABLE_SHARED_BLOBS": "1",  # or weights lie outside the folder that marks them as a download
+}
 """For the start with a network."""
 CACHE_VARIABLES: Final = (
     *("HF_HOME", "HF_HUB_CACHE", "HUGGINGFACE_HUB_CACHE", "HF_DATASETS_CACHE", "HF_MODULES_CACHE", "HF_ASSETS_CACHE"),

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import subprocess
 import sys
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.deploy.dry_run import dry_run
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.fetching.container_receipts import receipt_files
+from idunno.client.fetching.exchange import exchange
 from idunno.client.fetching.planning import Earlier
 from idunno.client.fetching.start import Response
 from idunno.client.fetching.variables import start_variables
@@ -23,6 +25,7 @@ from idunno.models.fetched.staleness import input_hashes
 from idunno.models.fetched.warm import WarmRequest
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
+from idunno.models.hosted.downloads import ONLINE_VARIABLES
 from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.needs.downloads import Download
 from idunno.planner.runs.spec import RecordedFlags, run_spec
@@ -43,7 +46,7 @@ def test_the_start_gets_the_users_proxy_and_only_named_secrets():
         ["DATABASE", "HF_TOKEN", "HF_HUB_API_TOKEN", "HF_HOME", "HF_HUB_CACHE", "HF_HUB_OFFLINE"], "1"
     )
     variables = start_variables(spec, None, given | others)
-    assert {name: value for name, value in variables.values.items() if value != "0"} == given
+    assert variables.values == given | ONLINE_VARIABLES
     assert (variables.withheld, variables.masked("its-value proxy-word")) == (["DATABASE"], "*** ***")
 
 
@@ -138,3 +141,17 @@ def test_the_code_for_an_image_needs_only_the_standard_library(tmp_path):
             shutil.copyfile(file.content, tmp_path / file.path)
     code = "import _idunno_fetch, urllib.request; urllib.request.urlretrieve.__wrapped__"
     subprocess.run([sys.executable, "-Sc", code], cwd=tmp_path / site, check=True)
+
+
+@pytest.mark.slow
+def test_the_hubs_library_keeps_each_blob_in_its_models_folder():
+    spec = run_spec("web", RunFiles.among([]), RecordedFlags(Access()), ModelConfig())
+    variables = start_variables(spec, None, {"HF_HUB_DISABLE_SHARED_BLOBS": "0"})
+    code = "from huggingface_hub import constants; assert constants.HF_HUB_DISABLE_SHARED_BLOBS"
+    subprocess.run([sys.executable, "-c", code], env=variables.values, check=True)
+
+
+async def test_a_response_may_state_its_length_twice():
+    source = asyncio.StreamReader()
+    source.feed_data(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 2\r\n\r\nab")
+    assert (await exchange((source, Mock()), WarmRequest("GET", "/", {}))).start == b"ab"

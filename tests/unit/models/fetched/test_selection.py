@@ -90,3 +90,14 @@ def test_a_file_with_a_secret_beside_weights_gets_a_warning():
     index = Index(is_container=True, files={"m/w.pt": 1})
     (text,) = listing.left_out_warnings({"m/config.json": selection.SECRET, "login.txt": selection.SECRET}, index)
     assert "will lack /m/config.json," in text
+
+
+@pytest.mark.parametrize("rules", [Rules(), Rules(declared_volumes=["m"]), Rules(["m"], after_requests=True)])
+@pytest.mark.parametrize("name", ["training.log", "uv.lock", "logs/events", "words.db"])
+def test_a_snapshot_in_a_local_dir_stays_whole_unless_the_app_has_changed_it(file, name, rules):
+    content = b"SQLite format 3\0" if name.endswith(".db") else b"text"
+    etag = hashlib.sha1(b"blob %d\0%b" % (len(content), content)).hexdigest()
+    metadata = file(f"m/.cache/huggingface/download/{name}.metadata", f"{'c' * 40}\n{etag}\n1.5\n".encode())
+    snapshot = [file(f"m/{name}", content), metadata]
+    assert select([*snapshot, file("m/server.log")], rules).kept == snapshot
+    assert f"m/{name}" in select([file(f"m/{name}", content + b"a request"), metadata], rules).left_out
