@@ -13,7 +13,7 @@ from idunno.client.files.files import discard, put_file
 from idunno.client.files.transfer import Progress, Tally, several
 from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
-from idunno.models.images.archive import Layer, SavedImage, layer_pieces, opened, uncompressed_size
+from idunno.models.images.archive import Layer, SavedImage, layer_pieces, opened
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds import size_text
 from idunno.scheduler.api.calls import FileVersion
@@ -38,8 +38,7 @@ class ImageUpload:
         versions = {file.name: file.version for file in reused}
         reused_bytes = sum(file.size for file in reused)
         with opened(self._image.path) as tar:
-            new = [name for name in self._layers if name not in versions]
-            sizes = await in_thread(self._measure, tar, new, reused_bytes)
+            sizes = {name: layer.size for name, layer in self._layers.items() if name not in versions}
             inform(self._summary(sizes, reused_bytes))
             tally = Tally(progress, sum(sizes.values()))
             for name, size in sizes.items():
@@ -51,12 +50,6 @@ class ImageUpload:
 
     async def discard(self) -> None:
         await several((0, partial(discard, self._client, name)) for name in (*self._layers, self._config_name))
-
-    def _measure(self, tar: IO[bytes], names: list[str], reused_bytes: int) -> dict[str, int]:
-        sizes: dict[str, int] = {}
-        for name in names:
-            sizes[name] = uncompressed_size(tar, self._layers[name], reused_bytes + sum(sizes.values()))
-        return sizes
 
     def _summary(self, sizes: dict[str, int], reused_bytes: int) -> str:
         new_bytes = sum(sizes.values())

@@ -16,7 +16,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.models.hosted.containers import own_architecture
 from idunno.models.images.config import RunConfig, check_size, damaged
-from idunno.models.images.manifests import Listed, choose_image, digest_in
+from idunno.models.images.manifests import Listed, choose_image
 from idunno.models.images.tar_files import Contents, Member, MemberReader, open_tar, reporting_damage
 
 PIECE_BYTES: Final = 1024 * 1024
@@ -29,6 +29,7 @@ class Layer(NamedTuple):
 
     member: Member
     digest: str  # the SHA-256 of its uncompressed content, in hex
+    size: int = 0  # of that content, once it is verified
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +43,12 @@ class SavedImage:
     config: RunConfig = field(repr=False)
     config_bytes: bytes = field(repr=False)
     layers: tuple[Layer, ...]  # from the lowest up; a repeated one is listed once
-    has_hub_cache: bool = False  # as far as its verification shows, which does not decompress every layer
+    has_hub_cache: bool = False
 
     @property
     def size(self) -> int:
-        """The bytes of its layers in the archive, where they may be compressed."""
-        return sum(layer.member.size for layer in self.layers)
+        """The bytes of its layers, uncompressed."""
+        return sum(layer.size for layer in self.layers)
 
 
 def read_archive(path: Path, architecture: str = "") -> SavedImage:
@@ -103,19 +104,6 @@ def layer_headers(tar: IO[bytes], layer: Layer) -> Iterator[tarfile.TarInfo]:
             yield header
 
 
-def uncompressed_size(tar: IO[bytes], layer: Layer, others_bytes: int = 0) -> int:
-    """A compressed layer is read and verified for this. Raises InvalidArgument as soon as it
-    exceeds an image's limit, together with `others_bytes`."""
-    if not layer.member.compression:
-        check_size(others_bytes + layer.member.size)
-        return layer.member.size
-    size = 0
-    for piece in layer_pieces(tar, layer):
-        size += len(piece)
-        check_size(others_bytes + size)
-    return size
-
-
 def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple[tuple[Layer, ...], bool]:
     """Also returns `has_hub_cache`, which would otherwise cost a pass of its own."""
     names = dict(zip(image.config.layers(), image.layers, strict=True))
@@ -125,21 +113,13 @@ def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple
             raise InvalidArgument(
                 f"a layer is compressed with {layer.member.compression}: load the image into Podman, and save it again"
             )
-    size, has_hub_cache = 0, False
+    sizes, has_hub_cache = dict.fromkeys(layers, 0), False
     for layer in sorted(layers):
-        for piece in layer_pieces(tar, _as_saved(layer, names[layer.digest])):
-            size += len(piece)
-            check_size(size)
+        for piece in layer_pieces(tar, layer):
+            sizes[layer] += len(piece)
+            check_size(sum(sizes.values()))
             has_hub_cache |= b"/models--" in piece and bool(_HUB_FOLDER.search(piece))
-    return layers, has_hub_cache
-
-
-def _as_saved(layer: Layer, name: str) -> Layer:
-    """The compressed bytes of a layer, if their digest is known. Decompressing takes several times
-    as long as hashing, and only a layer that the cluster lacks needs it."""
-    if layer.member.compression and (digest := digest_in(name)):
-        return Layer(layer.member._replace(compression=""), digest)
-    return layer
+    return tuple(layer._replace(size=size) for layer, size in sizes.items()), has_hub_cache
 
 
 def _decompressed(tar: IO[bytes], member: Member) -> IO[bytes]:

@@ -45,7 +45,7 @@ class ImageConfig(msgspec.Struct, frozen=True):
     architecture: str
     os: str
     rootfs: _RootFs
-    variant: str = ""
+    variant: str | None = None
     config: RunConfig | None = None
 
     @property

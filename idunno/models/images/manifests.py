@@ -29,6 +29,10 @@ class Listed(NamedTuple):
     config: ImageConfig
     layers: list[str]  # the names of members
 
+    @property
+    def variant(self) -> str:
+        return self.config.variant or ""
+
 
 class _Descriptor(msgspec.Struct, rename="camel"):
     digest: str
@@ -63,22 +67,28 @@ def choose_image(contents: Contents, architecture: str) -> Listed:
     InvalidArgument."""
     # Docker's manifest has only one platform of an image, and its index may lack untagged images.
     listed = [*_docker_images(contents), *_oci_images(contents)]
+    # Docker lists all platforms, but saves the layers only of those that it has pulled.
+    complete = [image for image in listed if all(contents.find(name) for name in image.layers)]
+    if not complete and contents.find(OCI_INDEX):
+        raise InvalidArgument(
+            "the file has an index, but no image with all its blobs. Unless it is truncated, Docker's containerd "
+            "store has left out those that another image shares: upgrade Docker, remove the image and pull it again, "
+            "or use Podman"
+        )
     if not listed:
         raise InvalidArgument(f"the file has no manifest, so it is truncated or no saved image: {HOW_TO_SAVE}")
-    # Docker lists all platforms, but saves the layers only of those that it has pulled.
-    complete = [image for image in listed if all(contents.find(name) for name in image.layers)] or listed
-    images = list({image.config_bytes: image for image in complete}.values())
+    images = list({image.config_bytes: image for image in complete or listed}.values())
     if len(images) == 1:
         return images[0]
-    if len({(image.config.platform, image.config.variant) for image in images}) == 1:
+    if len({(image.config.platform, image.variant) for image in images}) == 1:
         raise _several(len(images))
     fitting = [image for image in images if image.config.platform == f"linux/{architecture}"]
     if not fitting:
         platforms = some_of(sorted({image.config.platform for image in images}))
         raise InvalidArgument(f"the file has images for {platforms}: save one for linux/{architecture}")
-    if len({image.config.variant for image in fitting}) < len(fitting):
+    if len({image.variant for image in fitting}) < len(fitting):
         raise _several(len(fitting))
-    return min(fitting, key=lambda image: image.config.variant)  # the one for the oldest CPUs
+    return min(fitting, key=lambda image: image.variant)  # the one for the oldest CPUs
 
 
 def _several(count: int) -> InvalidArgument:

@@ -14,7 +14,7 @@ import pyarrow
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.images.archive import layer_pieces, opened, read_archive, uncompressed_size
+from idunno.models.images.archive import layer_pieces, opened, read_archive
 from tests.support.samples.saved_images import OciArchive, config_of, docker_members, layer, sha, tar_of
 
 BASE, CODE = layer("base"), layer("code")
@@ -65,9 +65,8 @@ def layers_in(folder: Path, archive: bytes, architecture: str = "") -> list[byte
     (folder / "saved").write_bytes(archive)
     image = read_archive(folder / "saved", architecture)
     with opened(image.path) as tar:
-        sizes = [uncompressed_size(tar, one) for one in image.layers]
         contents = [b"".join(layer_pieces(tar, one)) for one in image.layers]
-    assert sizes == [len(content) for content in contents]
+    assert [one.size for one in image.layers] == [len(content) for content in contents]
     return contents
 
 
@@ -98,7 +97,7 @@ def test_the_architecture_chooses_among_platforms(tmp_path: Path) -> None:
     images = [
         archive.image([layer("newer")], architecture="amd64", variant="v3"),
         archive.image([layer("windows")], architecture="amd64", os="windows"),
-        archive.image([BASE], architecture="amd64"),
+        archive.image([BASE], architecture="amd64", variant=None),
         archive.image([CODE], architecture="arm64"),
     ]
     saved = archive.saved(archive.index(*images))
@@ -122,7 +121,17 @@ def endless_indexes() -> bytes:
     return archive.saved(top)
 
 
+def without(*blobs: bytes) -> bytes:
+    archive = OciArchive()
+    image = archive.image(LAYERS)
+    for blob in blobs:
+        del archive.members[f"blobs/sha256/{sha(blob)}"]
+    return archive.saved(image)
+
+
 REFUSED = {
+    "only manifests": (without(BASE, CODE, config_of(LAYERS)), "containerd"),
+    "without a shared layer": (without(BASE), "containerd"),
     "empty": (b"", "no tar file"),
     "text": (b"FROM python\n" * 100, "no tar file"),
     "export": (tar_of({".dockerenv": b"", "bin/sh": b"x"}), "`docker export`"),
@@ -175,3 +184,10 @@ def test_no_damage_gives_other_layers_or_another_error(tmp_path: Path, name: str
         for broken in (whole[:at], whole[:at] + rng.randbytes(1) + whole[at + 1 :]):
             with suppress(InvalidArgument):
                 assert layers_in(tmp_path, broken) == [BASE, CODE]
+
+
+@pytest.mark.parametrize("compress", [bytes, gzip.compress, zstd])
+def test_a_hub_cache_is_noticed_in_any_layer(tmp_path: Path, compress: Callable[[bytes], bytes]) -> None:
+    for top, has_cache in ((CODE, False), (layer("hub/models--a--b/"), True)):
+        (tmp_path / "saved").write_bytes(oci([BASE, top], compress=compress))
+        assert read_archive(tmp_path / "saved").has_hub_cache == has_cache
