@@ -34,6 +34,12 @@ _PLATFORM_QUERIES: Final = {
     DOCKER: (("version",), "{{.Server.Os}}/{{.Server.Arch}}"),
 }
 _DOCKER_VARIABLES: Final = {"BUILDKIT_PROGRESS": "plain", "BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
+_NO_REGISTRY: Final = re.compile(r'Error: .*short-name "(\w[^"\s]*)" did not resolve')
+"""Podman has no such image, no alias, and no registry to search, as is Debian's default."""
+_NO_SOURCE: Final = re.compile(r"Error: .*from=(\w\S*): no stage or image found")
+"""Podman hides why it could not pull the image of a `COPY` or a mount."""
+BASES_MAX: Final = 32
+"""Of the images that one build may lack."""
 EMULATOR_CRASH: Final = "qemu: uncaught target signal"
 EMULATOR_ADVICE: Final = (
     "a program crashed under QEMU: on Apple silicon, let the engine use Rosetta (see `idunno docs reference/containers`), "
@@ -43,7 +49,11 @@ _ADVICE: Final = {
     EMULATOR_CRASH: EMULATOR_ADVICE,
     r"(?i)exec format error": "install qemu-user-static to build for another architecture, or build on such a machine",
     r"(?i)no space left": "free some disk space, or set TMPDIR to a larger disk",
-    r"short-name .* (did not resolve|enforced)": "name the image with its registry, such as docker.io/",
+    r"short-name .*enforced": "name the image with its registry, such as docker.io/",
+    r"(COPY|ADD|RUN) only supports the|secret should have syntax|invalid mount (option|type)": (
+        f"this Podman lacks an option of that step: build with Docker ({ENGINE_VARIABLE}={DOCKER}) or a newer Podman, "
+        "or write the step without it"
+    ),
     r"(?i)unauthorized:|authentication required|pull access denied|no basic auth|resource is denied": (
         "check the image's name, and run `{engine} login REGISTRY`"
     ),
@@ -56,8 +66,12 @@ class LocalImage(NamedTuple):
     """An image in the engine's store."""
 
     id: str
-    platform: str
     has_tags: bool
+
+    @property
+    def reference(self) -> str:
+        """Docker's containerd store exports no image by its bare id."""
+        return f"sha256:{self.id}"
 
 
 class BuiltImages:
@@ -85,15 +99,19 @@ class Engine:
 
     async def image(self, reference: str) -> LocalImage | None:
         """None if it does not have the image. No registry is asked."""
-        template = "{{.Id}} {{.Os}}/{{.Architecture}} {{len .RepoTags}}"
+        template = "{{.Id}} {{len .RepoTags}}"
         match _answer(await _query(self.name, ("image", "inspect", reference), template)).split():
-            case [image_id, platform, tags]:
-                return LocalImage(image_id.removeprefix("sha256:"), platform, tags != "0")
+            case [image_id, tags]:
+                return LocalImage(image_id.removeprefix("sha256:"), tags != "0")
         return None
 
     async def pull(self, reference: str, platform: str, deadline: Deadline, on_line: Callable[[str], None]) -> None:
-        """Raises InvalidArgument."""
-        outcome = await run_command([self.name, "pull", "--platform", platform, reference], deadline, on_line)
+        """A name that the engine cannot resolve means Docker Hub. Raises InvalidArgument."""
+        words = [self.name, "pull", "--platform", platform]
+        outcome = await run_command([*words, reference], deadline, on_line)
+        if _image_in(outcome, _NO_REGISTRY):
+            reference = f"docker.io/{reference}"
+            outcome = await run_command([*words, reference], deadline, on_line)
         self.check(outcome, f"could not pull {reference}", "check the image's name, and that its registry answers")
 
     async def build(
@@ -118,7 +136,14 @@ class Engine:
         # With --platform, Podman asks a registry even for a base that it has.
         if self.name == DOCKER or platform != self.platform:
             words += ["--platform", platform]
-        outcome = await run_command([*words, *arguments], deadline, read, _DOCKER_VARIABLES)
+        pulled: list[str] = []
+        while True:  # only Podman knows which stages it needs, and how the user resolves their names
+            outcome = await run_command([*words, *arguments], deadline, read, _DOCKER_VARIABLES)
+            lacking = _image_in(outcome, _NO_REGISTRY) or _image_in(outcome, _NO_SOURCE)
+            if not lacking or lacking in pulled or len(pulled) == BASES_MAX:
+                break
+            await self.pull(lacking, platform, deadline, on_line)
+            pulled.append(lacking)
         self.check(outcome, "could not build the image", "correct that, and run the command again")
 
     async def _builds_with(self, flag: str) -> bool:
@@ -158,8 +183,8 @@ class Engine:
         former = await self.image(tag)
         if not (await self._run("tag", image, tag)).succeeded:
             return False
-        if former is not None and (now := await self.image(former.id)) is not None and not now.has_tags:
-            await self._run("rmi", former.id)  # the engine refuses this for an image in use
+        if former is not None and (now := await self.image(former.reference)) is not None and not now.has_tags:
+            await self._run("rmi", former.reference)  # the engine refuses this for an image in use
         return True
 
     async def _run(self, *arguments: str) -> Outcome:
@@ -173,6 +198,12 @@ class Engine:
         if known:
             advice = known[0].format(engine=self.name)
         raise InvalidArgument(f"{self.name} {what}:\n\n{outcome.indented}\n\n{advice}")
+
+
+def _image_in(outcome: Outcome, error: re.Pattern[str]) -> str:
+    """The image for which a command has failed with this error, or ""."""
+    names = [found[1] for found in map(error.match, outcome.lines) if found]
+    return names[0] if names and not outcome.succeeded else ""
 
 
 def temporary_tag(deploy: str) -> str:

@@ -12,7 +12,8 @@ from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
 from idunno.client.connection.base import Deadline
-from idunno.client.containers.engine import SILENCE_S, Engine, find_engine
+from idunno.client.containers.engine import PODMAN, SILENCE_S, Engine, find_engine
+from idunno.client.containers.podman_dockerfile import for_podman
 from idunno.client.containers.progress import Progress
 from idunno.client.containers.scratch import remove_abandoned
 from idunno.models.images.archive import SavedImage, read_archive
@@ -71,6 +72,8 @@ class ImageMaker:
             ):
                 fingerprint = await in_thread(build.digest)
                 arguments = await in_thread(build.prepare, Path(inputs))
+                if engine.name == PODMAN:
+                    await in_thread(_adapt_to_podman, Path(inputs, "Dockerfile"), build)
                 try:
                     await engine.build(built, arguments, self._platform, self.deadline(SILENCE_S), on_line)
                 except IdunnoError as error:
@@ -82,9 +85,7 @@ class ImageMaker:
         """As under `podman run`, an image on this machine wins. A pull would take away its tag."""
         if (local := await engine.image(reference)) is not None:
             text = f"using {engine.name}'s local image {reference} ({local.id[:12]})"
-            if local.platform != self._platform:
-                text += f"; for the workers' variant, run `{engine.name} pull --platform {self._platform} {reference}`"
-            elif "@" not in reference and not reference.startswith("localhost/"):
+            if "@" not in reference and not reference.startswith("localhost/"):
                 text += f"; if its tag has moved in a registry, run `{engine.name} pull {reference}` first"
             self.progress.inform(text)
         else:
@@ -92,8 +93,12 @@ class ImageMaker:
                 await engine.pull(reference, self._platform, self.deadline(SILENCE_S), on_line)
             if (local := await engine.image(reference)) is None:
                 raise InvalidArgument(f"{engine.name} has no image {reference} after the pull: give its whole name")
-        await self.check_architecture(linux_architecture(local.platform))
-        return MadeImage(await self._saved(engine, local.id), local.id)
+        # Only the archive shows the platforms. Docker's containerd store reports its own, or none.
+        image = await self._saved(engine, local.reference)
+        if image.architecture != self.architecture:
+            pull = f"{engine.name} pull --platform {self._platform} {reference}"
+            self.progress.inform(f"for the workers' variant, run `{pull}`")
+        return MadeImage(image, local.id)
 
     async def _saved(self, engine: Engine, reference: str) -> SavedImage:
         archive = self.scratch / "image.tar"
@@ -115,6 +120,11 @@ def linux_architecture(platform: str) -> str:
         shown = one_line(platform, characters_max=40)
         raise InvalidArgument(f"the image is for {shown}, but workers run Linux: use an image for Linux")
     return architecture
+
+
+def _adapt_to_podman(dockerfile: Path, build: Build) -> None:
+    text = for_podman(dockerfile.read_bytes().decode(), build.inputs.arguments, build.context)
+    dockerfile.write_bytes(text.encode())
 
 
 def _explain(error: IdunnoError, build: Build, inputs: str) -> None:

@@ -18,6 +18,7 @@ from idunno.base.errors import Unavailable
 from idunno.base.ids import without_login
 from idunno.base.text import escaped
 from idunno.client.connection.base import Deadline
+from idunno.client.containers.podman_dockerfile import CACHE_KEY
 
 LINES_KEPT: Final = 25
 """Enough for pip's or a compiler's error above the engine's own summary."""
@@ -25,7 +26,8 @@ LINE_BYTES_MAX: Final = 2000
 STOP_S: Final = 10.0
 """How long an interrupted engine has to clean up."""
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
-_URL_USER: Final = re.compile(r"(?<=://)[^\s/]+(?=@)")
+_PRIVATE: Final = re.compile(rf"(?<=://)[^\s/]+(?=@)|(?<={CACHE_KEY})\w+")
+"""The login in a URL, and the hash of build arguments, which could reveal a weak password."""
 
 
 class Outcome(NamedTuple):
@@ -114,7 +116,7 @@ async def _lines(stream: asyncio.StreamReader, deadline: Deadline) -> AsyncItera
 
 def _printable(line: bytes) -> str:
     text = _COLOUR.sub("", line[:LINE_BYTES_MAX].decode(errors="replace"))
-    return escaped(_URL_USER.sub("***", text).rstrip())
+    return escaped(_PRIVATE.sub("***", text).rstrip())
 
 
 async def _stop(process: asyncio.subprocess.Process) -> None:

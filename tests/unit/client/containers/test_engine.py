@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from idunno.base.errors import InvalidArgument, ModelFailed, Unavailable
 from idunno.client.connection.base import Deadline
 from idunno.client.containers.engine import BuiltImages, Engine, find_engine
+from idunno.client.containers.images import ImageMaker
 from idunno.client.containers.processes import run_command
 from idunno.client.containers.progress import REMINDER_S, Progress
 from idunno.client.containers.scratch import remove_abandoned, scratch_folder
@@ -20,6 +21,7 @@ from idunno.models.images.config import RunConfig
 from idunno.models.kinds import FoundModel
 from idunno.planner.runs.options import ProjectOptions
 from tests.containers.engine import write_files
+from tests.support.samples.saved_images import OciArchive, layer
 
 
 @pytest.fixture
@@ -109,3 +111,22 @@ async def test_a_crash_under_emulation_leads_to_rosetta(install):
     install(podman="echo 'qemu: uncaught target signal 11 (Segmentation fault) - core dumped'; exit 139")
     with pytest.raises(InvalidArgument, match="Rosetta"):
         await Engine("podman", "linux/arm64").build(BuiltImages("tag"), ["."], "linux/amd64", Deadline(60, 60), print)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("pulled", [["amd64"], ["arm64", "amd64"], ["arm64"]])
+async def test_only_the_archive_tells_an_images_platform(install, tmp_path, pulled):
+    archive, told, check = OciArchive(), [], AsyncMock()
+    (tmp_path / "image.tar").write_bytes(archive.saved(*(archive.image([layer(a)], architecture=a) for a in pulled)))
+    install(
+        docker="""case "$*" in
+        version*) echo answer=linux/arm64 ;;
+        image*Architecture*) echo answer=sha256:abc / 1 ;;
+        image*) echo answer=sha256:abc 1 ;;
+        save*) [ "$4" = sha256:abc ] ;;
+        esac"""
+    )
+    maker = ImageMaker("amd64", tmp_path, Progress(told.append), lambda seconds: Deadline(None, seconds), check)
+    await maker.make(Mock(archive=None, build=None, reference="a/b"))
+    check.assert_awaited_once_with(pulled[-1])
+    assert ("--platform linux/amd64" in told[-1]) == ("amd64" not in pulled)
