@@ -20,6 +20,7 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "idunno
 """Raise its number when a base image changes."""
 BUSYBOX = "docker.io/library/busybox:latest"
 WEB = "localhost/web:latest"
+SMALL_PYTHON = "localhost/small-python:latest"
 COMMAND_S = 600
 
 # These also work on a machine without systemd or the right to raise limits.
@@ -125,6 +126,18 @@ def python_image(version: str = "3.11") -> str:
     """A stand-in for python:VERSION-slim, under that name."""
     script = Path(__file__).with_name("base-image")
     return _cached(f"docker.io/library/python:{version}-slim", lambda cache: cache.run(script, version, CACHE))
+
+
+def small_python_image() -> str:
+    """Python 3.11 on busybox, without pip or TLS, for tests that copy their image many times."""
+    dockerfile = f"""FROM {python_image()}
+RUN mkdir /small && cd /usr/local && tar -ch --exclude site-packages/* --exclude __pycache__ --exclude 'config-*' \\
+    --exclude ensurepip --exclude idlelib $PWD/bin/python $PWD/lib/python3.11 $PWD/lib/libz.so.1 /lib/*/librt.so.1 \\
+    $(ldd bin/python | grep -o ' /lib[^ ]*\\|/lib[^ ]*/ld-[^ ]*') | tar -xC /small && mkdir -pm 1777 /small/var/tmp
+FROM {busybox_image()}
+COPY --from=0 /small /
+"""
+    return _cached(SMALL_PYTHON, lambda cache: cache.build(SMALL_PYTHON, dockerfile))
 
 
 def web_image() -> str:

@@ -130,12 +130,15 @@ class LocalContainer:
     async def _copy_in(self, archive: Archive) -> None:
         """Podman leaves a copy of its input in TMPDIR. On macOS, it also has its socket there."""
         variables = {"TMPDIR": str(self._settings.scratch)} if sys.platform == "linux" else {}
-        await self._run("cp", "--archive", "-", f"{self._name}:/", variables=variables, source=archive.path)
+        # Docker's --archive fails for a USER with a group or without an account.
+        options = ["--archive"] if self._engine.name == PODMAN else []
+        await self._run("cp", *options, "-", f"{self._name}:/", variables=variables, source=archive.path)
 
     def _given_files(self) -> list[Added]:
         """The folders of VOLUME, which a worker makes too, the receipts, and the certificates."""
         volumes = {path.strip("/") for path in self._image.config.volumes or ()}
-        given = [Added(path) for path in volumes - {"", *self._paths.folders, *self._paths.files}]
+        mode = 0o755 if self._engine.name == PODMAN else 0o777  # only Podman gives them to the image's user
+        given = [Added(path, mode=mode) for path in volumes - {"", *self._paths.folders, *self._paths.files}]
         if self.python:
             given += receipt_files(self._paths.folders, self._settings.scratch)
         if certificates := self._settings.certificates:

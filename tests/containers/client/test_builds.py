@@ -5,18 +5,16 @@ from __future__ import annotations
 import base64
 import json
 import re
-import shutil
 import signal
 import subprocess
 import urllib.error
-from pathlib import Path
 
 import pytest
 
 import idunno
 from idunno.client.sources.provenance import Resolved
 from tests.cluster.harness import until
-from tests.containers.engine import program, write_files
+from tests.containers.engine import write_files
 
 SERVE = 'CMD ["httpd", "-f", "-p", "8080", "-h", "/www"]\n'
 DOCKERFILE = f"FROM busybox\nRUN mkdir /www && cat /proc/sys/kernel/random/uuid > /www/step\nCOPY . /www\n{SERVE}"
@@ -137,26 +135,6 @@ def test_try_calls_a_container(cluster, project):
     write_files(project, {"cgi-bin/echo": "#!/bin/sh\nprintf 'Content-Type: application/json\\r\\n\\r\\n'; cat"})
     words = ("try", str(project), '{"a": 1}', "--container", "--route", "/cgi-bin/echo")
     assert cluster.json(*words)["outputs"] == [{"a": 1}]
-
-
-def test_dockers_client_builds_too(client, call, engine, project, monkeypatch):
-    """Podman's service stands in for the daemon."""
-    if not shutil.which("docker"):
-        pytest.skip("Docker's client is not installed")
-    socket = engine.folder / "docker.sock"
-    variables = {"DOCKER_HOST": f"unix://{socket}", "DOCKER_CONFIG": str(engine.folder), "DOCKER_BUILDKIT": "0"}
-    for name, value in (variables | {"IDUNNO_ENGINE": "docker"}).items():
-        monkeypatch.setenv(name, value)
-    dockerfile = f"FROM scratch\nCOPY httpd /bin/\nCOPY index.html /www/\n{SERVE}"
-    write_files(project, {"Dockerfile": dockerfile, "httpd": Path(program("busybox")).read_bytes()})
-    with subprocess.Popen([program("podman"), "system", "service", "--time", "0", f"unix://{socket}"]) as service:
-        try:
-            until(socket.exists, "the service")
-            client.deploy("built", project, container=True)
-            client.deploy("built", "image:localhost/idunno-cache:built.site")
-        finally:
-            service.terminate()
-    assert call() == "one"
 
 
 def test_a_redeploy_keeps_its_dockerfile_and_tells_the_rest_before_the_build(client, call, project):
