@@ -60,6 +60,15 @@ def test_a_change_keeps_the_cached_steps_and_replaces_the_image(client, call, tm
     assert re.search(r"(?s)with docker.*sending \d of \d layers \(\d+ kB", "\n".join(told))
 
 
+def test_a_target_is_built_with_its_arguments(client, call, tmp_path, monkeypatch):
+    steps = "ARG MODEL=small\nENV MODEL=$MODEL\nRUN mkdir /www && echo -n $MODEL > /www/index.html\n"
+    write_files(tmp_path, {"Dockerfile": f"FROM busybox AS cpu\n{steps}{SERVE}FROM cpu AS gpu\nRUN false"})
+    monkeypatch.setenv("MODEL", "inherited")
+    for arguments, model in (({"MODEL": "large"}, "large"), ({"MODEL": None}, "inherited"), ({}, "small")):
+        client.deploy("built", tmp_path, container=True, target="cpu", build_args=arguments, reset_options=True)
+        assert call() == model
+
+
 def test_a_written_dockerfile_is_built(python_base, client, call, tmp_path):
     client.deploy(
         "built", write_files(tmp_path, {"app.py": APP}), container=True, command="python app.py", python="3.11"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from unittest.mock import AsyncMock
 
 import pytest
@@ -16,14 +15,17 @@ from idunno.client.containers.scratch import scratch_folder
 from idunno.client.deploy.containers import container_plan
 from idunno.client.deploy.request import DeployRequest
 from idunno.models.hosted.containers import own_architecture
+from idunno.planner.runs.options import ProjectOptions, as_build_args
 from tests.containers.engine import write_files
 
 UNIQUE = "RUN cat /proc/sys/kernel/random/uuid > /step\n"
 
 
-def make(path, architecture=""):
+def make(path, architecture="", **arguments):
     """The image that a deploy would send."""
-    plan = container_plan(path, DeployRequest("made", path))
+    plan = container_plan(
+        path, DeployRequest("made", path, project=ProjectOptions(build_args=as_build_args(arguments)))
+    )
     with scratch_folder() as scratch:
         architecture = architecture or own_architecture()
         maker = ImageMaker(architecture, scratch, Progress(print), lambda seconds: Deadline(None, seconds), AsyncMock())
@@ -33,8 +35,7 @@ def make(path, architecture=""):
 @pytest.fixture
 def build(tmp_path):
     def image_of(dockerfile, **arguments):
-        compose = {"services": {"app": {"build": {"context": ".", "args": arguments}}}}
-        return make(write_files(tmp_path, {"Dockerfile": dockerfile, "compose.yaml": json.dumps(compose)}))
+        return make(write_files(tmp_path, {"Dockerfile": dockerfile}), **arguments)
 
     return image_of
 
