@@ -96,8 +96,8 @@ class ImageMaker:
         # Only the archive shows the platforms. Docker's containerd store reports its own, or none.
         image = await self._saved(engine, local.reference)
         if image.architecture != self.architecture:
-            pull = f"{engine.name} pull --platform {self._platform} {reference}"
-            self.progress.inform(f"for the workers' variant, run `{pull}`")
+            pull = f"`{engine.name} pull --platform {self._platform} {reference}`"
+            self.progress.inform(f"for the workers' variant, run {pull}")
         return MadeImage(image, local.id)
 
     async def _saved(self, engine: Engine, reference: str) -> SavedImage:
