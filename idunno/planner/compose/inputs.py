@@ -16,7 +16,7 @@ from idunno.planner.runs.options import ProjectOptions
 class Inputs:
     """All that Compose's reader knows beside the project's files."""
 
-    variables: Mapping[str, Value] = field(default_factory=dict)
+    variables: Mapping[str, Value] = field(default_factory=dict, hash=False)
     deferred: tuple[str, ...] = ()  # the running app gets these from the cluster
     env_file: str = ""  # the real path of `--env-file`
 

@@ -47,6 +47,14 @@ class Import:
     is_relative: bool
 
 
+@dataclass(slots=True)
+class _Held:
+    """The sizes of the texts and trees that a folder shares with its copies."""
+
+    characters: int = 0
+    parsed_bytes: int = 0
+
+
 class Folder:
     """A scanned project. Names are relative to `root`. Raises InvalidArgument, OSError."""
 
@@ -67,7 +75,8 @@ class Folder:
         self._texts: dict[str, str] = {}
         self._trees: dict[str, ast.Module] = {}
         self._newer_trees: dict[str, ast.Module] = {}
-        self._kept_characters = self._parsed_bytes = self._scanned = 0
+        self._held = _Held()
+        self._scanned = 0
         for top, folders, names in os.walk(root, followlinks=True):
             self._scanned += len(folders) + len(names)
             if self._scanned > SCANNED_MAX:
@@ -109,8 +118,8 @@ class Folder:
         if name in self._texts:
             return self._texts[name]
         text = self._read(name)
-        if self._kept_characters + len(text) <= KEPT_CHARACTERS_MAX:
-            self._kept_characters += len(text)
+        if self._held.characters + len(text) <= KEPT_CHARACTERS_MAX:
+            self._held.characters += len(text)
             self._texts[name] = text
         return text
 
@@ -125,8 +134,8 @@ class Folder:
         """Empty for a module that cannot be parsed: if the app imports it, its load says why."""
         if name not in self._trees:
             self._trees[name], size = ast.Module([], []), self.files[name].stat().st_size
-            if size <= min(TEXT_BYTES_MAX, PARSED_BYTES_MAX - self._parsed_bytes):
-                self._parsed_bytes += size
+            if size <= min(TEXT_BYTES_MAX, PARSED_BYTES_MAX - self._held.parsed_bytes):
+                self._held.parsed_bytes += size
                 try:
                     self._trees[name] = tree_of(self.files[name])
                 except (SyntaxError, ValueError, RecursionError, MemoryError) as error:

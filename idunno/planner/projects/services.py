@@ -12,6 +12,7 @@ from typing import Final
 
 from idunno.planner.compose.inputs import Inputs, inputs_of
 from idunno.planner.projects.folder import TESTS, Folder, folder_at
+from idunno.planner.projects.survey import per_folder
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe, of_dockerfile
 
@@ -90,10 +91,12 @@ def is_compose_file(name: str) -> bool:
     return bool(_FILE.fullmatch(name.rpartition("/")[2]))
 
 
+@per_folder
 def _files_in(folder: Folder) -> list[str]:
     return [name for name in folder.files if is_compose_file(name) and not TESTS.search(name)]
 
 
+@per_folder
 def _read(folder: Folder, inputs: Inputs) -> list[Recipe]:
     from idunno.planner.projects.compose_files import read_services  # YAML's import would slow every deploy
 

@@ -12,9 +12,11 @@ import pytest
 from idunno import plan_deploy
 from idunno.base.tasks import in_thread
 from idunno.models.kinds import module_index
-from idunno.planner.projects import apps, folder, survey
+from idunno.planner.projects import apps, compose_files, folder, survey
 from idunno.planner.projects.folder import Folder, folder_at
+from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.survey import surveying
+from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import recipes
 
 APP = "from flask import Flask\nimport helper\napp = Flask(__name__)\n"
@@ -76,6 +78,15 @@ def test_other_variables_give_other_results(project: Path) -> None:
     apps.apps_in(scanned, {}).clear()
     assert apps.apps_in(scanned, {})[0].file == "app.py"
     assert apps.apps_in(scanned, {"MODULE": "other"})[0].file == "other.py"
+
+
+def test_compose_is_read_once_for_the_same_variables(project: Path) -> None:
+    (project / "compose.yaml").write_text("services: {api: {image: 'app:${TAG}'}}")
+    with surveying(), patch.object(compose_files, "read_services", wraps=compose_files.read_services) as reads:
+        first, other, again = (folder_for(project, ProjectOptions(env={"TAG": tag})) for tag in "aba")
+    assert first is again
+    assert first.services != other.services
+    assert reads.call_count == 2
 
 
 def test_a_full_survey_gives_the_same_plan(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
