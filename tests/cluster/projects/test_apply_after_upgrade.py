@@ -27,6 +27,6 @@ def test_only_a_change_of_the_app_is_deployed(tmp_path):
 
         new("rollback", "a")
         assert apply(old, "C", "# 3") == [1, 2, 3]
-        new("rollback", "a", "1")
+        new("rollback", "a", "--to", "1")
         file.write_text(file.read_text() + "strict = true\n")
         assert apply(new, "D", "# 2") == apply(new, "D", "# 3") == [1, 2, 3]  # both were rolled back

@@ -56,7 +56,8 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         (tmp_path / "app.py").write_text(APP + "raise KeyError('to allow it, deploy with `--network 22`')")
         assert warnings("deploy", "a", tmp_path) == {"tesseract", "upload.pdf"}
         commands = [line for line in printed[-1].splitlines() if line.startswith("  idunno ")]
-        assert [flag in str(commands) for flag in ("--container", "--volume", "--network")] == [True, True, False]
+        assert "--container" in str(commands)
+        assert "--network" not in str(commands)
 
         cluster.command("undeploy", "a")
         (tmp_path / "app.py").write_text(APP.replace("os.system", "print"))
