@@ -136,6 +136,7 @@ RUN mkdir /small && cd /usr/local && tar -ch --exclude site-packages/* --exclude
     $(ldd bin/python | grep -o ' /lib[^ ]*\\|/lib[^ ]*/ld-[^ ]*') | tar -xC /small && mkdir -pm 1777 /small/var/tmp
 FROM {busybox_image()}
 COPY --from=0 /small /
+RUN ln -s python /usr/local/bin/python3
 """
     return _cached(SMALL_PYTHON, lambda cache: cache.build(SMALL_PYTHON, dockerfile))
 

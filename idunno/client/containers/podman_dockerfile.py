@@ -20,12 +20,10 @@ from idunno.planner.builds.here_documents import HERE_DOCUMENT
 from idunno.planner.starts.recipes import of_all_stages
 from idunno.planner.starts.shell import words_of
 
-CACHE_KEY: Final = "IDUNNO_CACHE_"
+CACHE_KEY: Final = "idunno_cache_"
 _BACKTICK_ESCAPE: Final = re.compile(r"(?i)(#.*\n)*#\s*escape\s*=\s*`")
 _PARTS: Final = re.compile(r"\s*(\w*)\s*((?:--\S+\s+)*)(.*)", re.DOTALL)
 _VARIABLE: Final = re.compile(r"\$\{?(\w+)")
-_LINK: Final = re.compile(r"--link(=\w+)?(?!\S)")
-"""It only lets BuildKit cache the layer by itself."""
 
 
 class _Instruction:
@@ -35,6 +33,11 @@ class _Instruction:
         parts = _PARTS.fullmatch(joined)
         assert parts is not None
         self.text, self.keyword, self.flags, self.rest = text, parts[1].upper(), parts[2], parts[3]
+
+    def without_link(self) -> str:
+        """Its text without the option that only lets BuildKit cache a layer by itself."""
+        links = [flag for flag in self.flags.split() if flag.partition("=")[0] == "--link"]
+        return self.text.replace(links[0], "", 1) if links and self.keyword in ("COPY", "ADD") else self.text
 
     def bind_mounts(self) -> Iterator[dict[str, str]]:
         for flag in words_of(self.flags):
@@ -96,8 +99,7 @@ def for_podman(text: str, arguments: Mapping[str, str], context: BuildContext) -
     for instruction in _instructions(text):
         if instruction.keyword and (unseen := inputs.of(instruction)):
             adapted.append(f"ARG {CACHE_KEY}{_hash(unseen)}=1\n")
-        has_link = _LINK.search(instruction.flags) and instruction.keyword in ("COPY", "ADD")
-        adapted.append(_LINK.sub("", instruction.text, count=1) if has_link else instruction.text)
+        adapted.append(instruction.without_link())
     return "".join(adapted)
 
 

@@ -85,7 +85,7 @@ def test_only_a_changed_argument_repeats_its_steps(build, value_in, steps):
     assert (first.layers[1].digest == second.layers[1].digest) or "--mount" in steps
     assert value_in(build(dockerfile)) == "one"
     assert value_in(build(dockerfile.replace("A=one", "A=three"))) == "three"
-    assert "IDUNNO" not in str(second.config)
+    assert "idunno" not in str(second.config)
 
 
 def test_a_changed_file_repeats_the_step_that_mounts_it(build, value_in, tmp_path):
