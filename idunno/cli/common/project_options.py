@@ -34,6 +34,7 @@ class ProjectFlags(TypedDict):
     build_args: dict[str, str | None]
     fetch: bool | None
     warm: tuple[str, ...]
+    fetch_only: tuple[str, ...]
 
 
 def project_of(flags: ProjectFlags) -> ProjectOptions:
@@ -57,6 +58,7 @@ def project_of(flags: ProjectFlags) -> ProjectOptions:
         build_args=flags["build_args"],
         fetch=flags["fetch"],
         warm=flags["warm"],
+        fetch_only=flags["fetch_only"],
     )
 
 
@@ -95,7 +97,7 @@ PROJECT_HEADINGS: Final = {
     "Project": ("--web", "--route", "--requirements", "--group", "--extra", "--relax"),
     "Variables and network": ("--env", "--env-file", "--secret", "--network"),
     "Container": ("--container", "--build-arg", "--target", "--command", "--port", "--python", "--apt"),
-    "Downloads": ("--fetch", "--warm"),
+    "Downloads": ("--fetch", "--fetch-only", "--warm"),
 }
 
 project_options: Final = together(
@@ -170,6 +172,11 @@ project_options: Final = together(
         default=None,
         help="Start it once on this machine, with a network, and store what it downloads; or drop those files. "
         "[default: keep those of the serving version]",
+    ),
+    repeated(
+        "--fetch-only",
+        metavar="MODEL",
+        help="As --fetch, but where the code chooses among several models, only this one. May be repeated.",
     ),
     repeated(
         "--warm",

@@ -101,6 +101,7 @@ class ModelEntry(msgspec.Struct, frozen=True):
     fetch: bool | None = None
     """True fetches only if the serving version has no fetched files that fit."""
     warm: list[str] = []
+    fetch_only: list[str] = []
     config: ModelConfig | None = None
     """All settings of the name. None leaves them as they are."""
 
@@ -128,6 +129,7 @@ class ModelEntry(msgspec.Struct, frozen=True):
             arguments=tuple(self.arguments),
             fetch=self.fetch,
             warm=tuple(self.warm),
+            fetch_only=tuple(self.fetch_only),
             warm_folder=folder,
         )
 

@@ -72,6 +72,7 @@ def plan_deploy(
     arguments: Sequence[str] = (),
     fetch: bool | None = None,
     warm: Sequence[str] = (),
+    fetch_only: Sequence[str] = (),
     workers: int = 0,
     workers_min: int = 0,
     workers_max: int = 0,
@@ -107,6 +108,7 @@ def plan_deploy(
             arguments=as_names(arguments),
             fetch=fetch,
             warm=as_names(warm),
+            fetch_only=as_names(fetch_only),
         ),
         counts=WorkerCounts(workers, workers_min, workers_max),
     )

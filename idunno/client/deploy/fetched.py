@@ -29,7 +29,7 @@ async def add_fetched(
             request.project.refuse_for(f"a model of kind {found.runtime}")
         listener.inform(f"a model of kind {found.runtime} downloads nothing, so it keeps no fetched files")
         return source
-    if request.project.fetch and not request.project.warm and await was_warmed(client, request.model):
+    if request.project.fetches and not request.project.warm and await was_warmed(client, request.model):
         listener.warn("warning: the last fetch had warm requests: repeat its `--warm`, or their downloads are dropped")
 
     # These would slow other deploys.

@@ -179,6 +179,7 @@ class Hint:
         has_release = any(one.remedy.command for one in command.attempt.findings)
         additions = {
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
+            "`--fetch-only` takes just its default": whole.fetch_only != given.fetch_only,
             "`--command` runs its release step at every start": has_release,
             "`--network` lets it connect": set(whole.access.ports) - set(given.access.ports),
             "a volume keeps its files": command.volumes,
@@ -199,6 +200,7 @@ class Hint:
             "container": bool(command.gains),
             "command": options.command != given.command and options.command,
             "fetch": options.fetch != given.fetch,
+            "fetch_only": options.fetch_only != given.fetch_only and options.fetch_only,
             **{f"env.{name}": text for name, text in options.env.items() if name not in given.env},
             "secrets": options.access.secrets != given.access.secrets and options.access.secrets,
             "network": options.access.ports != given.access.ports and options.access.ports,

@@ -97,6 +97,7 @@ class Models(Base):
         arguments: Sequence[str] = (),
         fetch: bool | None = None,
         warm: Sequence[str] = (),
+        fetch_only: Sequence[str] = (),
         reset_options: bool = False,
         downloaded: Callable[[int, int], None] | None = None,
         sent: Callable[[int, int], None] | None = None,
@@ -128,7 +129,8 @@ class Models(Base):
 
         With `fetch=True`, the project starts once on this machine, with a network, and gets the
         requests in `warm`, such as 'POST /ask {"q": "hi"}'. What it downloads becomes part of this
-        version and of later ones, until `fetch` is given again: see `idunno docs fetch`.
+        version and of later ones, until `fetch` is given again: see `idunno docs fetch`. Where its
+        code chooses among several models, `fetch_only` names those to fetch.
 
         A redeploy of an app keeps the arguments that say how it is built and started, such as
         `route` and `command`, unless `reset_options` is set: see `idunno docs projects`.
@@ -215,6 +217,7 @@ class Models(Base):
                 arguments=as_names(arguments),
                 fetch=fetch,
                 warm=as_names(warm),
+                fetch_only=as_names(fetch_only),
                 reset=reset_options,
             ),
             counts=WorkerCounts(workers, workers_min, workers_max),

@@ -51,6 +51,7 @@ class Fetch:
         self._project, self._scratch, self._timeout_s = project, scratch, timeout_s
         self._progress, self._tell, self._on_refusal = progress, warn, on_finding
         self._requests, self._examples = project.requests(), project.example_requests()
+        self._unfetched = project.unfetched_notes()
         self._repeatable = [one for one in project.downloads if one.code]
         self._has_script = project.framework == "Streamlit"
         self._is_warmed = bool(project.options.warm or project.found.run_files.toml.example)
@@ -167,7 +168,8 @@ class Fetch:
             archives=tuple(archive.digest for archive in archives),
             files=files,
             places=project.places(),
-            downloads=tuple(project.download_hashes()),
+            downloads=tuple(project.download_hashes(project.options.fetch_only)),
+            only=project.options.fetch_only,
             warm=hash_of(project.options.warm),
             inputs=project.inputs if app_files(files) else {},
         )
@@ -176,7 +178,7 @@ class Fetch:
 
     def _report(self, index: Index, left_out: Mapping[str, str]) -> None:
         self._inform(f"fetched {listing.amount(index)}")
-        for line in (*listing.kept_lines(index), *listing.left_out_lines(left_out, index)):
+        for line in (*listing.kept_lines(index), *listing.left_out_lines(left_out, index), *self._unfetched):
             self._inform(line)
         for line in listing.left_out_warnings(left_out, index):
             self._warn(line)

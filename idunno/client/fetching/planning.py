@@ -68,8 +68,9 @@ async def check_can_fetch(client: Base, options: ProjectOptions, *, is_unattende
 
 def checked_requests(options: ProjectOptions) -> list[WarmRequest]:
     """Raises InvalidArgument, OSError."""
-    if options.fetch is False and options.warm:
-        raise InvalidArgument("`--warm` is for the start that fetches: omit it, or omit `--no-fetch`")
+    if options.fetch is False and options.fetches:
+        flag = "--warm" if options.warm else "--fetch-only"
+        raise InvalidArgument(f"`{flag}` is for the start that fetches: omit it, or omit `--no-fetch`")
     return warm_requests(options.warm, options.warm_folder or Path())
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
 from idunno.client.fetching.planning import checked_requests
 from idunno.models.fetched.fitting import hash_of, places_of
 from idunno.models.fetched.layers import LayerPaths, merged, normal_path, read_paths
@@ -20,7 +21,7 @@ from idunno.models.kinds import FoundModel
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.started_code import started_code
 from idunno.planner.needs.code import Code
-from idunno.planner.needs.downloads import Download, downloads_of
+from idunno.planner.needs.downloads import Download, downloads_of, narrowed
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.spec import RunSpec
 from idunno.planner.starts.shell import assignments
@@ -40,11 +41,20 @@ class Project:
         return self.spec.launch.container is not None
 
     @cached_property
-    def downloads(self) -> list[Download]:
+    def _code(self) -> Code:
+        variables = self.spec.variables
         if self.build is not None:
-            modules = started_code(self.build).modules
-            return downloads_of(Code.in_folder(self.build.project.folder, modules, self.spec.variables))
-        return [] if self.is_container else downloads_of(Code.of_version(self.found, self.spec.variables))
+            return Code.in_folder(self.build.project.folder, started_code(self.build).modules, variables)
+        return Code({}, {}, (), variables) if self.is_container else Code.of_version(self.found, variables)
+
+    @cached_property
+    def downloads(self) -> list[Download]:
+        return downloads_of(self._code, self.options.fetch_only)
+
+    def unfetched_notes(self) -> list[str]:
+        """On the models that `--fetch-only` leaves out. It refuses a name that the code lacks."""
+        spare = narrowed(self._code, self.options.fetch_only).spare if self.options.fetch_only else ()
+        return [f"`--fetch-only` leaves out {some_of(spare, 10)}: a request for one fails"] if spare else []
 
     @cached_property
     def inputs(self) -> dict[str, str]:
@@ -70,8 +80,8 @@ class Project:
         container = self.spec.launch.container
         return container.framework if container else ""
 
-    def download_hashes(self) -> dict[str, Download]:
-        return {hash_of([one.what, one.code]): one for one in self.downloads}
+    def download_hashes(self, only: Sequence[str]) -> dict[str, Download]:
+        return {hash_of([one.what, one.code]): one for one in downloads_of(self._code, only)}
 
     def places(self) -> dict[str, str]:
         if self.found.image is None:

@@ -62,7 +62,7 @@ def _own_files(project: Project) -> set[str]:
 
 def new_downloads(project: Project, index: Index) -> list[str]:
     """The calls in the source that it did not have when the files were fetched."""
-    calls = [one for digest, one in project.download_hashes().items() if digest not in index.downloads]
+    calls = [one for digest, one in project.download_hashes(index.only).items() if digest not in index.downloads]
     return [f"{one.what} ({one.file}, line {one.line})" for one in calls]
 
 

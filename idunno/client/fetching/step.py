@@ -13,8 +13,9 @@ from idunno.client.fetching.downloading import Fetch
 from idunno.client.fetching.planning import Earlier
 from idunno.client.fetching.project import Project
 from idunno.client.fetching.reusing import exported_files, new_downloads, reuse_warnings, with_files
+from idunno.client.fetching.stored import is_fetched_with
 from idunno.models.fetched.archives import FetchedFiles
-from idunno.models.fetched.fitting import Misfit, hash_of
+from idunno.models.fetched.fitting import Misfit
 from idunno.models.fetched.listing import amount
 from idunno.models.findings import Finding
 from idunno.models.kinds import FoundModel
@@ -69,7 +70,7 @@ class FetchStep:
     def _kept(self) -> FetchedFiles | None:
         """Those that need no start. Raises Misfit."""
         project, options = self.project, self.project.options
-        if self.export is not None and options.fetch is None and not options.warm:
+        if self.export is not None and options.fetch is None and not options.fetches:
             return exported_files(self.export)
         if self.export is not None and project.is_container:
             raise InvalidArgument(
@@ -79,8 +80,8 @@ class FetchStep:
             return None
         index = self.earlier.index
         self.earlier.check(is_container=project.is_container)
-        if options.fetches and (index.warm != hash_of(options.warm) or new_downloads(project, index)):
-            raise Misfit("its warm requests or the downloads in its code have changed")
+        if options.fetches and (not is_fetched_with(index, options) or new_downloads(project, index)):
+            raise Misfit("its warm requests, `fetch_only` or the downloads in its code have changed")
         return FetchedFiles(index, reused=index.archives)
 
     def _note(self, kept: FetchedFiles) -> str:
@@ -97,3 +98,4 @@ class FetchStep:
             yield "a deploy would start it on this machine, with a network, and store what it downloads"
             yield from (f"  it would send {request}" for request in self.project.requests())
             yield from (f"  it would download {one.what}" for one in self.project.downloads if one.code)
+            yield from self.project.unfetched_notes()

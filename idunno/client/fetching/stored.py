@@ -48,6 +48,11 @@ async def other_fetcher(client: Base, stored: StoredModel) -> str:
     return "" if owner == (await client._call(APPLICATIONS, ListApplications())).asker else owner
 
 
+def is_fetched_with(index: Index, options: ProjectOptions) -> bool:
+    """Whether the files were fetched with these warm requests and models."""
+    return index.warm == hash_of(options.warm) and set(index.only) == set(options.fetch_only)
+
+
 async def is_fetched_as_declared(
     client: Base, stored: StoredModel, options: ProjectOptions, export: Path | None
 ) -> bool:
@@ -63,7 +68,7 @@ async def is_fetched_as_declared(
     except PermissionDenied:  # this user could not deploy it either
         return True
     if export is None or options.fetches:
-        return index.warm == hash_of(options.warm)
+        return is_fetched_with(index, options)
     return index == index_in(await in_thread((export / INDEX_PATH).read_bytes))
 
 

@@ -32,6 +32,7 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     files: dict[str, int] = {}  # the bytes of each file, and 0 for a link
     places: dict[str, str] = {}  # the settings that decide where the project looks for them
     downloads: tuple[str, ...] = ()  # a hash of each download call in the source
+    only: tuple[str, ...] = ()  # the models of `--fetch-only`, which narrow those calls
     warm: str = ""  # a hash of the warm requests, which may have credentials
     # If the app has written files of its own: a hash of each variable, and of each file and folder
     # at the project's top, from which it may have made them.

@@ -23,7 +23,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.builds.started_code import started_code
 from idunno.planner.dockerfiles.libraries import PROGRAMS
 from idunno.planner.needs.code import Code
-from idunno.planner.needs.downloads import Download, downloads_of
+from idunno.planner.needs.downloads import Download, downloads_of, narrowed_to_defaults
 from idunno.planner.needs.kept_files import kept_paths
 from idunno.planner.needs.packages import implied_packages, spacy_models
 from idunno.planner.needs.programs import programs_of
@@ -48,6 +48,8 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
     has_fetched = options.fetches or found.fetched is not None
     downloads = [] if has_fetched or options.fetch is False else list(_of_downloads(options, build, downloads_of(code)))
     yield from downloads
+    if (downloads or options.fetches) and not options.fetch_only:
+        yield from _of_spare_models(code)
     if (has_fetched or downloads) and OFFLINE_VARIABLE not in options.variables:
         for call in code.calls(HUB_CLIENTS)[:1]:
             text = f"with fetched files, {call.name} is refused: {ONLINE}"
@@ -144,6 +146,14 @@ def _of_downloads(options: ProjectOptions, build: Build | None, downloads: list[
     how = "`--fetch`" if all(one.code for one in downloads) else "`--fetch`, and `--warm` if only a request starts that"
     text = f"it downloads {names}, {fate}: add {how}"
     yield Finding(Kind.GUESS, f"{first.file}:{first.line}", text, Remedy(fetch=True))
+
+
+def _of_spare_models(code: Code) -> Iterator[Finding]:
+    only, spare = narrowed_to_defaults(code)
+    if only:
+        how = "name each that you need with `--fetch-only`"
+        text = f"its default is {some_of(only)}, but `--fetch` alone also stores {some_of(spare)}: {how}"
+        yield Finding(Kind.GUESS, "", text, Remedy(fetch_only=only))
 
 
 def _of_services(options: ProjectOptions, found: FoundModel, code: Code) -> Iterator[Finding]:

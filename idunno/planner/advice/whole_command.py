@@ -112,8 +112,9 @@ def completed(attempt: Attempt) -> WholeCommand:
 
 def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
     """The user's own options win."""
-    if remedy.fetch and options.fetch is None and not options.warm:
+    if remedy.fetch and options.fetch is None and not options.fetches:
         options = replace(options, fetch=True)
+    options = replace(options, fetch_only=options.fetch_only or remedy.fetch_only)
     if remedy.command and not options.command:
         options = replace(options, command=remedy.command, web="")
     ports = set(options.access.ports) | (set(remedy.ports) - set(options.config.network))

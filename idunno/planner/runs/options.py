@@ -101,6 +101,8 @@ class ProjectOptions:
     """For the image's entry point, in place of its CMD."""
     fetch: bool | None = None
     """Whether its downloads are fetched again, or dropped. None: it keeps the serving version's."""
+    fetch_only: tuple[str, ...] = ()
+    """The models to fetch where its code chooses among several. They imply `fetch`."""
     warm: tuple[str, ...] = ()
     """The requests for that start. They imply `fetch`."""
     warm_folder: Path | None = field(default=None, compare=False)
@@ -134,7 +136,7 @@ class ProjectOptions:
 
     @property
     def fetches(self) -> bool:
-        return bool(self.fetch or self.warm)
+        return bool(self.fetch or self.fetch_only or self.warm)
 
     @property
     def public_build_args(self) -> dict[str, str]:
@@ -161,6 +163,7 @@ class ProjectOptions:
         flags += map(flag_words, self.container_flags())
         if self.fetch:
             flags.append(("--fetch",))
+        flags += [("--fetch-only", name) for name in self.fetch_only]
         return arguments_last([*flags, *(("--warm", request) for request in self.warm)])
 
     def container_flags(self) -> list[tuple[str, str]]:

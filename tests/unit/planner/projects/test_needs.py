@@ -395,3 +395,34 @@ def test_a_word_that_only_stands_near_a_models_name_is_not_fetched(source):
     assert [one.what for one in downloads_of(code_of(f"import whisper\n{source}\nwhisper.load_model(name)"))] == [
         "base"
     ]
+
+
+CHOOSES = "import x, nltk\nnltk.download('punkt')\ndef f(name): x.A.from_pretrained(name)\n"
+CHOOSES += "M = {'a': 'o/a', 'b': 'o/b', 'c': 'o/c'}\n"
+
+
+@pytest.mark.parametrize(
+    ("source", "default"),
+    [
+        ("f(st.selectbox('m', ['o/a', 'o/b', 'o/c']))", "o/a"),
+        ("f(M[st.selectbox('m', list(M.keys()), index=1)])", "o/b"),
+        ("gr.Interface(f, gr.Dropdown(['o/a', 'o/b', 'o/c'], value='o/c'))", "o/c"),
+        ("def ask(size='b'): f(M[size])", "o/b"),
+        ("f(M.get(os.getenv('SIZE', 'c')))", "o/c"),
+        ("f(M[input()])", ""),
+        ("for one in M.values(): f(one)", ""),
+        ("f(st.selectbox('m', ['o/a', 'o/b']))", ""),
+    ],
+)
+def test_the_printed_command_narrows_many_models_to_the_default(source, default):
+    only = f" --fetch-only {default}" if default else ""
+    assert printed(APP | {"app.py": FLASK + CHOOSES + source}) == [f"{DEPLOY} --fetch{only}"]
+
+
+def test_fetch_only_narrows_just_the_calls_that_have_its_model():
+    code = code_of(FLASK + CHOOSES + "f(M[input()])")
+    assert [one.what for one in downloads_of(code)] == ["punkt", "o/a", "o/b", "o/c"]
+    assert [one.what for one in downloads_of(code, ["o/b"])] == ["punkt", "o/b"]
+    assert printed(APP, fetch_only=("o/b",)) == []
+    with pytest.raises(InvalidArgument, match="o/typo"):
+        dry_run(DeployRequest("rag", ".", project=ProjectOptions(fetch_only=("o/typo",))), ".")
