@@ -151,7 +151,7 @@ class Selection:
 
     def _is_credential(self, name: str, status: os.stat_result) -> bool:
         base = posixpath.basename(name)
-        if ENV_TEMPLATE.fullmatch(base):
+        if ENV_TEMPLATE.fullmatch(base) and not base.endswith(".env"):  # the sandbox withholds sample.env too
             return False
         if is_credential_store(name):
             return True

@@ -12,7 +12,7 @@ from idunno.models.known import undeclared
 from idunno.models.known.credential_files import is_saved_login
 from idunno.planner.dockerfiles.limits import limits_for
 from idunno.worker.environments.fitting import _rows
-from tests.unit.planner.builds.support import BASE, plan_of
+from tests.unit.planner.builds.support import BASE, plan_of, version_of
 from tests.unit.planner.projects.finding import PREDICT, _in_a_project, contents, find, sent  # noqa: F401
 from tests.unit.planner.projects.writing import APP, FLASK, _without_settings, write  # noqa: F401
 
@@ -104,3 +104,8 @@ def test_an_index_option_after_a_requirement_is_ignored_as_by_pip(rest):
     stored = contents(find(APP | {"requirements.txt": f"flask==2.2.5{rest}"}))["requirements.txt"]
     assert b"flask==2.2.5" in stored.splitlines()
     assert "werkzeug<3" in write({}).text
+
+
+def test_a_sample_is_neither_sent_nor_suggested_as_secrets():
+    assert "sample.env" not in in_image(APP | {"sample.env": "SOME_KEY=example"})
+    assert (version_of({}).unused_env_file, find({}).unused_env_file) == (None, None)
