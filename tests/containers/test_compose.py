@@ -29,8 +29,10 @@ def test_apply_follows_the_env_file_and_shows_none_of_it(cluster, gateway, busyb
         output = cluster.command("apply", str(file), timeout_s=300)
         return output, requests.get(f"{gateway}/web/speech/", timeout=60).text
 
-    def versions() -> int:
-        return len(json.loads(cluster.command("versions", "speech", "--json")))
+    def version() -> int:
+        return next(
+            one["version"] for one in json.loads(cluster.command("models", "--json")) if one["model"] == "speech"
+        )
 
     output, response = applied()
     assert response == "enormous whisper-enormous heaviest"
@@ -38,7 +40,7 @@ def test_apply_follows_the_env_file_and_shows_none_of_it(cluster, gateway, busyb
     assert "enormous" not in public
     assert "heaviest" not in public
     applied()
-    assert versions() == 1
+    assert version() == 1
     (project / ".env").write_text("SIZE=enormous\nWEIGHTS=lightest\n")
     assert applied()[1] == "enormous whisper-enormous lightest"
     cluster.command("undeploy", "speech", "--yes")

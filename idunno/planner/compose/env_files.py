@@ -10,6 +10,8 @@ from typing import Final
 from idunno.planner.compose.values import PRIVATE, Origin, Unreadable, Value, interpolate
 
 VARIABLES_MAX: Final = 1000
+CHARS_MAX: Final = 1024 * 1024
+"""Of all values, whose references can multiply their size."""
 _SKIPPED: Final = re.compile(r"(?:\s|#.*)*+")
 _STATEMENT: Final = re.compile(
     r"""(?:export[ \t]+)? (?P<name>[\w.\[\]-]+) [^\S\n]*+
@@ -28,7 +30,7 @@ def variables_in(file: str, text: str, outer: Mapping[str, Value], earlier: dict
     of `earlier` files. Raises Unreadable."""
     variables: dict[str, Value] = {}
     known = ChainMap(dict(outer), variables, earlier)
-    position = _next_statement(text, 0)
+    position, chars = _next_statement(text, 0), 0
     for _ in range(VARIABLES_MAX + 1):
         if position == len(text):
             return variables
@@ -44,6 +46,9 @@ def variables_in(file: str, text: str, outer: Mapping[str, Value], earlier: dict
             # What follows a `$` in a password is no name to report as unset.
             uses = value.uses_of(*PRIVATE)
             variables[name] = Value.of_variable(name, value.text, Origin.PROJECT_FILE, uses)
+            chars += len(value.text)
+        if chars > CHARS_MAX:
+            raise Unreadable(f"the values in {file} have more than {CHARS_MAX:,} characters")
         position = _next_statement(text, statement.end())
     raise Unreadable(f"{file} has more than {VARIABLES_MAX:,} variables")
 

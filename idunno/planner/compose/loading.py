@@ -268,6 +268,8 @@ class Loader:
             text = document_text(content)
         except UnicodeDecodeError:
             text = content.decode("latin-1")
+        if "\0" in text:
+            raise Unreadable(f"{name} is not text: save it as UTF-8")
         return re.sub(r"\r\n?", "\n", text)
 
     def _charge(self, nodes: int = 0, chars: int = 0) -> None:
@@ -286,4 +288,4 @@ def _is_started(service: Service, profiles: set[str]) -> bool:
     counts = [service.definition.get("scale"), node_at(service.definition, "deploy", "replicas")]
     if any(count.text == "0" for count in values_in(counts)):
         return False
-    return not service.profiles or not profiles.isdisjoint(["*", *service.profiles])
+    return not service.profiles or "*" in profiles or any(one.text in profiles for one in service.profiles)

@@ -59,7 +59,7 @@ class Service:
     working_dir: Value
     ports: tuple[int, ...]  # the container's, for TCP; the published ones first
     mounts: list[Mount]
-    profiles: list[str]
+    profiles: list[Value]
     depends_on: list[str]
     run_settings: Mapping[str, object]  # a bad one is only a warning
     has_gpu: bool
@@ -81,7 +81,7 @@ def service_of(name: str, definition: Definition, directory: str, variables: Map
         working_dir=scalar(get("working_dir"), "working_dir"),
         ports=tuple(dict.fromkeys(_ports([*items(get("ports")), *items(get("expose"))]))),
         mounts=list(mapping(get("volumes"), "volumes").values()),
-        profiles=[scalar(one, "profiles").text for one in items(get("profiles"))],
+        profiles=[scalar(one, "profiles") for one in items(get("profiles"))],
         depends_on=list(mapping(get("depends_on"), "depends_on")),
         run_settings={key: get(key) for key in RUN_SETTINGS if get(key) is not None},
         has_gpu=_has_gpu(definition),

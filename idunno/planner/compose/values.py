@@ -100,6 +100,8 @@ def interpolate(written: str, variables: Mapping[str, Value], depth: int = 0) ->
     """Replace `$NAME`, `${NAME...}` and `$$`, in one pass. Raises Unreadable."""
     if depth > NESTING_MAX:
         raise Unreadable(f"variables are nested more than {NESTING_MAX} deep")
+    if "\0" in written:
+        raise Unreadable("a value has a NUL character")
     parts, position = [], 0
     while found := _REFERENCE.search(written, position):
         parts.append(Value.literal(written[position : found.start()]))

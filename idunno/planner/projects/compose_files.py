@@ -101,7 +101,7 @@ def _recipe(folder: Folder, source: str, project: Project, service: Service) -> 
             key: value.text if isinstance(value, Value) else "" for key, value in service.run_settings.items()
         },
         is_started=service.name in project.started,
-        profiles=service.profiles,
+        profiles=[one.shown for one in service.profiles],
         other_services=[
             name for name in dict.fromkeys([*project.started, *service.depends_on]) if name != service.name
         ],

@@ -68,6 +68,7 @@ def options(request, project, monkeypatch: pytest.MonkeyPatch) -> dict:
         "environment: {MODEL: 'whisper-${SIZE}'}",
         "volumes: ['./$SIZE:/data/$SIZE']",
         "working_dir: /$SIZE",
+        "profiles: [$SIZE]",
         "env_file: $SIZE.env",
         build="{args: [SIZE]}",
         env=f"SIZE={PRIVATE}" if request.param == ".env" else "SIZE=small",
@@ -279,6 +280,7 @@ ALIASES = "".join(f"x-{n + 1}: &a{n + 1} [*a{n}, *a{n}, *a{n}]\n" for n in range
         ("services: {a: {command: '${A'}}", ""),
         ("services: {a: {command: {a: b}}}", ""),
         ("services: [a]", ""),
+        ("services: {a: {env_file: $A}}", "A=\0"),
     ],
 )
 def test_an_unbounded_or_invalid_project_is_unreadable(text, env):
