@@ -13,10 +13,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.text import some_of
 from idunno.client.connection.base import Base, log
 from idunno.client.deploy.container_choice import choose_container, path_of
 from idunno.client.deploy.request import DeployRequest, Listener
-from idunno.models.findings import Finding, Offer, findings_of, offered_commands, offers_in
+from idunno.models.findings import Finding, Kind, Offer, findings_of, offered_commands, offers_in
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.links import links_in
@@ -117,12 +118,15 @@ class Hint:
             return self._of_other_services(own)
         findings = [guess for one in commands for guess in one.attempt.guesses if with_plan or guess not in own.guesses]
         if with_plan:
+            findings = [one for one in findings if one.kind == Kind.GUESS]
             findings += [one for one in commands[0].remaining() if one not in self.observed]
         lines = [f"warning: {text}" for text in dict.fromkeys(_shown(findings))]
         if self._is_declared:
             how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
             return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
         self.choices = commands
+        if others := commands[0].other_dockerfiles:
+            lines.append(f"for another of its builds, deploy {some_of(others)}")
         instead = ". For that, run this instead" if offers_in(own.findings) and not with_plan else ""
         return "\n".join([*lines, f"{self._gains(commands)}{instead}:", "", _lines(commands, set())])
 
@@ -177,7 +181,9 @@ class Hint:
     def _additions(self, command: WholeCommand) -> list[str]:
         given, whole = self._options, command.options
         has_release = any(one.remedy.command for one in command.attempt.findings)
+        is_carried = command.attempt.candidate is not None and whole.container_flags() != given.container_flags()
         additions = {
+            "it is built and started as its owner says": is_carried,
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
             "`--fetch-only` takes just its default": whole.fetch_only != given.fetch_only,
             "`--command` runs its release step at every start": has_release,
@@ -199,6 +205,10 @@ class Hint:
         values = {
             "container": bool(command.gains),
             "command": options.command != given.command and options.command,
+            "path": options.path != given.path and options.path,
+            "target": options.target != given.target and options.target,
+            **{f"build_args.{name}": text for name, text in options.build_args.items() if name not in given.build_args},
+            "arguments": options.arguments != given.arguments and options.arguments,
             "fetch": options.fetch != given.fetch,
             "fetch_only": options.fetch_only != given.fetch_only and options.fetch_only,
             **{f"env.{name}": text for name, text in options.env.items() if name not in given.env},

@@ -9,8 +9,10 @@ from pathlib import Path
 from idunno.models.findings import Finding, Gain
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
+from idunno.planner.advice.carrying import carried_findings
 from idunno.planner.advice.guesses import guesses_for
 from idunno.planner.builds.build import Build
+from idunno.planner.builds.candidates import Candidate
 from idunno.planner.builds.plans import plan_container
 from idunno.planner.builds.versions import container_version
 from idunno.planner.projects.find import find_project
@@ -25,12 +27,16 @@ class Attempt:
     options: ProjectOptions
     found: FoundModel | None = None  # None: it was refused
     build: Build | None = None
-    guesses: Sequence[Finding] = ()  # from its code
+    guesses: Sequence[Finding] = ()  # from its code, and from its `docker run` line
     findings: Sequence[Finding] = ()  # of its plan, and of its run
+    candidate: Candidate | None = None  # its own Dockerfile
 
 
-def plan_attempt(options: ProjectOptions, found: FoundModel | None = None) -> Attempt:
-    """`found`: its files, if they are known. Raises InvalidArgument, OSError."""
+def plan_attempt(
+    options: ProjectOptions, found: FoundModel | None = None, candidate: Candidate | None = None
+) -> Attempt:
+    """`found`: its files, if they are known. `candidate`: its Dockerfile, as seen from a folder
+    above the build's. Raises InvalidArgument, OSError."""
     build = None
     if options.container:
         plan = plan_container(options.path, options, lambda name, path: "")
@@ -38,4 +44,8 @@ def plan_attempt(options: ProjectOptions, found: FoundModel | None = None) -> At
     found = found or find_project(Path(options.path), "", Choices(), options)
     pythons = [Finding.outside_container(Gain.PYTHON, text) for text in found.other_pythons]
     findings = unsupplied([*found.noted, *pythons, *found.findings], options.config)
-    return Attempt(options, found, build, list(guesses_for(options, found, build)), findings)
+    guesses = list(guesses_for(options, found, build))
+    if build is not None and build.written is None:
+        candidate = candidate or Candidate(build.project)
+        guesses += unsupplied(carried_findings(candidate, options), options.config)
+    return Attempt(options, found, build, guesses, findings, candidate)

@@ -173,8 +173,8 @@ def _of_services(options: ProjectOptions, found: FoundModel, code: Code) -> Iter
     if services and not (options.env_file or found.unused_env_file):
         given = {*options.variables, *options.access.secret_names, *options.config.secrets}
         for key in (one for one in api_keys(code) if one not in given):
-            text = f"it reads the key {key}, which is not set: add `--secret {key}`"
-            yield Finding(Kind.GUESS, "", text, Remedy(secrets=(key,)))
+            text = f"it reads the key {key}, which is not set: if it needs that, add `--secret {key}`"
+            yield Finding(Kind.GUESS, "", text)
 
 
 def _named_by_build(build: Build) -> set[str]:

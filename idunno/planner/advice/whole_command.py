@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 import msgspec
 
@@ -13,7 +14,10 @@ from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
 from idunno.planner.advice.attempts import Attempt, plan_attempt
-from idunno.planner.builds.suggestions import suggest
+from idunno.planner.advice.carrying import carried_options
+from idunno.planner.advice.suggestions import plan_candidate, suggest
+from idunno.planner.builds.choosing import server_builds
+from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS, ProjectOptions
 from idunno.planner.runs.supplied import unsupplied
 
@@ -27,13 +31,15 @@ class WholeCommand:
     attempt: Attempt  # the plan that it completes
     gains: Sequence[str] = ()  # of a container that it adds
     links: Sequence[str] = ()
+    other_dockerfiles: Sequence[str] = ()
 
     def remaining(self) -> list[Finding]:
         """The findings of its plan that it does not end."""
         options = self.options
+        carried = [one for one in self.attempt.guesses if one.kind != Kind.GUESS]
         volumes = (*options.config.volumes, *self.volumes)
         config = msgspec.structs.replace(options.config, env=options.variables, volumes=volumes)
-        findings = unsupplied(self.attempt.findings, config, options.model)
+        findings = unsupplied([*carried, *self.attempt.findings], config, options.model)
         return [one for one in findings if not (one.kind == Kind.ENV_FILE and options.env_file)]
 
     def lines(self) -> list[str]:
@@ -57,10 +63,19 @@ def completed_offer(offer: Offer, own: Attempt) -> list[WholeCommand]:
     options = own.options.taking(offer)
     if (options.path, options.web) == (own.options.path, own.options.web):
         return [completed(replace(own, options=options))]
-    other = plan_attempt(options)
+    other = _plan_offered(options, own)
     essential = (Gain.PROGRAMS, Gain.WEBSOCKETS, Gain.IMPLIED, Gain.PORTS, Gain.LINKS)
     lacks = [one for one in _lacks(other) if one.remedy.container in essential]
     return _in_a_container(other, lacks) or [completed(other)]
+
+
+def _plan_offered(options: ProjectOptions, own: Attempt) -> Attempt:
+    """An offered Dockerfile is planned with the instructions of the whole project."""
+    root = Path(own.options.path)
+    for candidate in server_builds(folder_for(root, options)) if options.container and root.is_dir() else ():
+        if root / candidate.build.dockerfile == Path(options.path):
+            return plan_candidate(candidate, own.options)
+    return plan_attempt(options)
 
 
 def _lacks(attempt: Attempt) -> list[Finding]:
@@ -73,7 +88,11 @@ def _lacks(attempt: Attempt) -> list[Finding]:
     if attempt.found is None or attempt.found.runtime == WEB:
         return lacks
     # A container runs a server, and no model.py or model file.
-    return lacks if any(one.remedy.container == Gain.OWN_SERVER for one in lacks) else []
+    return lacks if any(one.remedy.container == Gain.OWN_SERVER for one in lacks) else _of_unserved_code(lacks)
+
+
+def _of_unserved_code(lacks: Sequence[Finding]) -> list[Finding]:
+    return [one for one in lacks if one.kind == Kind.OWN_SERVER]
 
 
 def _needs_ports(attempt: Attempt) -> bool:
@@ -82,16 +101,18 @@ def _needs_ports(attempt: Attempt) -> bool:
 
 
 def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCommand]:
-    if not lacks or (suggestion := suggest(attempt.options, lacks)) is None:
+    is_open = attempt.options.container is None and attempt.found is not None and attempt.found.runtime == WEB
+    if not (lacks or is_open) or (suggestion := suggest(attempt, lacks)) is None:
         return []
     # A container has no more network than the sandbox, and its own build may download.
     refusals = [one for one in attempt.findings if one.kind == Kind.REFUSED_CALL]
     refusals += [one for one in lacks if one.remedy.links]
     commands = []
-    for options in suggestion.choices:
-        planned = plan_attempt(options)
+    for planned in suggestion.choices:
         planned = replace(planned, findings=[*planned.findings, *refusals])
-        commands.append(replace(completed(planned), gains=suggestion.gains))
+        commands.append(
+            replace(completed(planned), gains=suggestion.gains, other_dockerfiles=suggestion.other_dockerfiles)
+        )
     return commands
 
 
@@ -100,7 +121,7 @@ def completed(attempt: Attempt) -> WholeCommand:
     findings = [*attempt.findings, *attempt.guesses]
     # A volume would hide the next version of a database that is only read.
     remedies = [one.remedy for one in findings if one.kind != Kind.DATABASE]
-    options = attempt.options
+    options = carried_options(attempt.candidate, attempt.options) if attempt.candidate else attempt.options
     for remedy in remedies:
         options = _with_remedy(options, remedy)
     if attempt.found is not None:

@@ -15,9 +15,10 @@ from idunno.base.text import some_of
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.planner.builds.build_inputs import BuildInputs, build_inputs, check_inputs, input_warnings
 from idunno.planner.builds.builder import origin_of
+from idunno.planner.builds.choosing import own_build
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.here_documents import HERE_DOCUMENT, without_here_documents
-from idunno.planner.builds.own_build import OwnBuild, own_build
+from idunno.planner.builds.own_build import OwnBuild
 from idunno.planner.builds.selection import Selection
 from idunno.planner.dockerfiles.writing import WrittenDockerfile, write_dockerfile
 from idunno.planner.projects.folder import HIDDEN

@@ -1,26 +1,18 @@
-"""Finds a project's own Dockerfile, and how its owner builds it."""
+"""How its owner builds a Dockerfile: from which folder, and by which service."""
 
 from __future__ import annotations
 
 import glob
 import os
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from idunno.base.text import some_of
-from idunno.models.findings import Refusal
 from idunno.planner.builds.builder import builder_of, is_built_from
-from idunno.planner.packages.choosing import LISTS
-from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.folder import Folder, parents
-from idunno.planner.projects.services import folder_for
-from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe, of_all_stages
 
-SHOWN_MAX: Final = 8
-_USUAL_NAMES: Final[tuple[str, ...]] = ("Containerfile", "Dockerfile", "dockerfile")
 _TOOLING_FOLDER: Final = re.compile(r"(?i)\.?(docker(files)?|containers?|deploy(ments?)?|build|ci|infra|ops)")
 
 
@@ -41,47 +33,11 @@ class OwnBuild:
             return ""
         path = self.folder.root / self.dockerfile
         recipe = of_all_stages(self.dockerfile, self.folder.text(self.dockerfile))
-        here, above = (_fit(place, recipe)[0] for place in (self.folder.root / self.directory, _project_of(path)))
+        here, above = (_fit(place, recipe)[0] for place in (self.folder.root / self.directory, project_with(path)))
         return str(path) if above > here else ""
 
 
-def own_build(path: Path, options: ProjectOptions) -> OwnBuild:
-    """`path`: a folder, or a Dockerfile. Raises InvalidArgument, OSError."""
-    folder = folder_for(path if path.is_dir() else _project_of(path), options)
-    recipes = recipes_in(folder)
-    if not path.is_dir():
-        return _build_of(folder, Path(os.path.relpath(path, folder.root)).as_posix(), is_named=True)
-    builds = [_build_of(folder, name, is_named=name not in _USUAL_NAMES) for name in _candidates(folder, recipes)]
-    if not builds:
-        return OwnBuild(folder)
-    if any(name in folder.files for name in LISTS):  # the app is here, and not in nginx/
-        if all(build.directory for build in builds):
-            names = some_of([build.dockerfile for build in builds])
-            return OwnBuild(folder, warnings=(f"{names} is for a subfolder, and not used: to build it, give its path",))
-        builds = [build for build in builds if not build.directory]
-    if len(builds) > 1:
-        paths = [os.path.join(options.path, build.dockerfile) for build in builds[:SHOWN_MAX]]
-        offers = [replace(options, path=one).offer() for one in paths]
-        raise Refusal.offering(f"{options.path} has {len(builds)} Dockerfiles: choose one", offers)
-    return builds[0]
-
-
-def _candidates(folder: Folder, recipes: list[Recipe]) -> list[str]:
-    usual = [name for name in _USUAL_NAMES if name in folder.files]
-    of_services = [one.dockerfile for one in recipes if _is_inside(folder, one.dockerfile)]
-    if usual:
-        return ([name for name in usual if name in of_services] or usual)[:1]
-    return list(dict.fromkeys(of_services)) or [one.source for one in recipes if one.kind == "image"]
-
-
-def _is_inside(folder: Folder, dockerfile: str) -> bool:
-    """A service may name one in a hidden folder."""
-    if dockerfile.startswith(("/", "../")) or folder.ignore.ignores(dockerfile):
-        return False
-    return os.path.isfile(folder.root / dockerfile)
-
-
-def _build_of(folder: Folder, dockerfile: str, *, is_named: bool) -> OwnBuild:
+def build_of(folder: Folder, dockerfile: str, *, is_named: bool) -> OwnBuild:
     builder = builder_of(folder, dockerfile, is_named=is_named)
     directory = _likely_context(folder, dockerfile) if builder.directory is None else builder.directory
     return OwnBuild(folder, dockerfile, directory, builder.service, builder.warnings)
@@ -105,7 +61,7 @@ def _fit(directory: Path, recipe: Recipe) -> tuple[int, bool]:
     return found, not _TOOLING_FOLDER.fullmatch(directory.resolve().name)
 
 
-def _project_of(dockerfile: Path) -> Path:
+def project_with(dockerfile: Path) -> Path:
     """The folder with the Compose file that names it, or else its likely context."""
     places = _possible_projects(dockerfile)
     for place in places:

@@ -17,8 +17,8 @@ from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.builds.build import Build, WhyPrivate, plan_build, refuse_build_inputs, refuse_writing_options
+from idunno.planner.builds.moving import for_container
 from idunno.planner.builds.places import EXPORTED_IMAGE, IMAGE, archive_in, is_dockerfile, is_export, is_image
-from idunno.planner.builds.suggestions import for_container
 from idunno.planner.projects.saved_models import unserved_script
 from idunno.planner.runs.options import ProjectOptions
 

@@ -12,9 +12,10 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import Entry, GivenOptions
 from idunno.models.known.credentials import redacted
-from idunno.planner.builds.own_build import OwnBuild, own_build
+from idunno.planner.builds.choosing import own_build
+from idunno.planner.builds.moving import is_started
+from idunno.planner.builds.own_build import OwnBuild
 from idunno.planner.builds.places import implies_container, is_image
-from idunno.planner.builds.suggestions import is_started
 from idunno.planner.projects import apps
 from idunno.planner.projects.find import root_of
 from idunno.planner.projects.folder import Folder

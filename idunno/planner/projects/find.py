@@ -21,7 +21,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.base.text import some_of
 from idunno.models import model_toml
-from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, findings_of
+from idunno.models.findings import Finding, Gain, Kind, Offer, Refusal, Remedy, findings_of, with_findings
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, find_model, kind
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
@@ -66,6 +66,8 @@ def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) 
     try:
         return _chosen_in(folder, api, choices, options)
     except InvalidArgument as error:
+        if not (options.web or "model.toml" in folder.files or saved_models.is_meant_as_model(folder)):
+            with_findings(error, Finding.outside_container(Gain.OWN_IMAGE, ""))  # if it has one, whatever the cause
         sources = [name for name in folder.files if name.endswith(".py") and not folder.tree(name).body]
         invalid = next((name for name in sources if name in folder.invalid), None)
         if invalid is None or not (others := pythons.unmet(declared_pythons(folder, invalid))):

@@ -68,7 +68,7 @@ def only_model(
     findings = unserved_servers(folder)
     if scripts:
         text = f"{models[0]} is served without any preprocessing in {some_of(scripts, 3)}: {EXPECT}"
-        findings.append(Finding.plain(text))
+        findings.append(Finding.outside_container(Gain.OWN_IMAGE, text, kind=Kind.OWN_SERVER))
     return replace(found, files=list(files.values()), notes=notes, left_out=left_out, findings=findings)
 
 

@@ -14,11 +14,11 @@ from idunno.planner.compose.inputs import Inputs, inputs_of
 from idunno.planner.projects.folder import TESTS, Folder, folder_at
 from idunno.planner.projects.survey import per_folder
 from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.hardware import Hardware, hardware_in
 from idunno.planner.starts.recipes import Recipe, of_dockerfile
 
 _FILE: Final = re.compile(r"(?i)(docker-)?compose([._-].*)?\.ya?ml")
 _FOR_OTHER_USES: Final = re.compile(r"(?i)(?<![a-z])(dev(el\w*)?|(py)?test\w*|train\w*|debug|ci|e2e)(?![a-z])")
-_FOR_GPUS: Final = re.compile(r"(?i)gpu|cuda|nvidia|rocm")
 
 
 def folder_for(root: Path, options: ProjectOptions) -> Folder:
@@ -62,7 +62,7 @@ def applied_services(folder: Folder) -> list[Recipe]:
 
 def likeliest(optional: Sequence[Recipe]) -> list[Recipe]:
     """Of services that plain `up` does not start, those of one file and profile: CPU first."""
-    candidates = [one for one in optional if not _is_for_other_uses(one)]
+    candidates = [one for one in optional if not is_for_other_uses(one)]
     if not candidates:
         return []
     best = min(candidates, key=_rank)
@@ -103,13 +103,12 @@ def _read(folder: Folder, inputs: Inputs) -> list[Recipe]:
     return [on_its_image(folder, one) for one in read_services(folder, _files_in(folder), inputs)]
 
 
-def _is_for_other_uses(service: Recipe) -> bool:
+def is_for_other_uses(service: Recipe) -> bool:
     by_profiles = bool(service.profiles) and all(map(_FOR_OTHER_USES.search, service.profiles))
     return by_profiles or bool(_FOR_OTHER_USES.search(posixpath.basename(service.source)))
 
 
-def _rank(service: Recipe) -> tuple[bool, ...]:
+def _rank(service: Recipe) -> tuple[int, ...]:
     names = " ".join([service.source, service.name, service.dockerfile, service.build_target, *service.profiles])
-    is_for_cpus = "cpu" in names.lower()
-    is_for_gpus = service.has_gpu or (bool(_FOR_GPUS.search(names)) and not is_for_cpus)
-    return not service.has_ports, not service.dockerfile, is_for_gpus, not is_for_cpus, "prod" not in names
+    hardware = Hardware.OTHER if service.has_gpu else hardware_in(names)
+    return not service.has_ports, not service.dockerfile, hardware, "prod" not in names

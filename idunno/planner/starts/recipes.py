@@ -129,6 +129,7 @@ class Dockerfile:
         self.source, self._given = source, given
         self.stages: list[Stage] = []
         self.declared: set[str] = set()  # the names of all ARGs
+        self.defaults: dict[str, str] = {}
         self._preamble = Stage(Recipe(source, "image"))  # what precedes the first FROM
         self._globals: set[str] = set()  # the names of its ARGs
         for line in _without_documents(lines_of(text)):
@@ -192,6 +193,7 @@ class Dockerfile:
         names = {word.partition("=")[0] for word in words}
         stage.arguments |= assignments(words) | {name: self._given[name] for name in names if name in self._given}
         self.declared |= names
+        self.defaults |= assignments(words)
         if stage is self._preamble:
             self._globals |= names
 

@@ -1,0 +1,69 @@
+"""Carries the owner's `docker build` and `docker run` over into the options of a deploy."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+
+from idunno.base.text import some_of
+from idunno.models.findings import Finding, Kind, Remedy
+from idunno.models.hosted.variables import is_settable
+from idunno.models.known.credentials import is_credential, redacted
+from idunno.planner.builds.candidates import Candidate
+from idunno.planner.instructions.choosing import hardware_of_run
+from idunno.planner.instructions.lines import RunLine, is_literal
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.hardware import Hardware, hardware_in
+from idunno.planner.starts.volumes import unmounted
+
+
+def carried_options(candidate: Candidate, options: ProjectOptions) -> ProjectOptions:
+    """The user's own build and command win."""
+    if not (options.target or options.build_args):
+        options = replace(options, target=candidate.target, build_args=candidate.build_args)
+    run = candidate.run_line
+    if run is None or options.command or options.arguments or not _has_usable_command(run):
+        return options
+    if run.entrypoint:
+        return replace(options, command=shlex.join([*run.entrypoint, *run.arguments]))
+    return replace(options, arguments=run.arguments)
+
+
+def carried_findings(candidate: Candidate, options: ProjectOptions) -> Iterator[Finding]:
+    """On the rest of the run line."""
+    if (run := candidate.run_line) is None:
+        return
+    if not (_has_usable_command(run) or options.command or options.arguments):
+        text = "the arguments for its image have a placeholder, a credential or a GPU: add your own after `--`"
+        yield Finding(Kind.COMMAND, run.source, text)
+    for volume in run.volumes:
+        yield unmounted(run.source, volume, candidate.recipe.workdir, candidate.build.folder.files, in_container=True)
+    yield from _variables(run, options)
+    if run.unapplied:
+        yield Finding(Kind.SETTING, run.source, f"{some_of(run.unapplied)} of its `docker run` is not carried over")
+
+
+def _has_usable_command(run: RunLine) -> bool:
+    line = " ".join([*run.entrypoint, *run.arguments])
+    return is_literal(line) and redacted(line) == line and not _is_for_gpu(run, line)
+
+
+def _variables(run: RunLine, options: ProjectOptions) -> Iterator[Finding]:
+    given = {*options.variables, *options.access.secret_names, *options.config.secrets}
+    unknown = []
+    for name, value in run.env.items():
+        if name in given or _is_for_gpu(run, f"{name} {value}"):
+            continue
+        if value and is_literal(value) and is_settable(name) and not is_credential(name, value):
+            text = f"the variable {name} is not set: add `--env`"
+            yield Finding(Kind.VARIABLE, run.source, text, Remedy(env=((name, value),)), name)
+        else:
+            unknown.append(name)
+    if unknown and not options.env_file:
+        text = f"it leaves {some_of(unknown)} to you: if the app needs that, add `--env` or `--secret`"
+        yield Finding.plain(text, run.source)
+
+
+def _is_for_gpu(run: RunLine, text: str) -> bool:
+    return hardware_of_run(run) == hardware_in(text) == Hardware.OTHER

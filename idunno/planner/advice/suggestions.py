@@ -1,0 +1,141 @@
+# Finds the `--container` command that gives a project what it lacks in the sandbox.
+#
+# Rule 1: a command is suggested only if its build can be planned, and it serves the same app.
+from __future__ import annotations
+
+import logging
+import os
+import posixpath
+import shlex
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Finding, Gain, offers_in
+from idunno.models.known import pythons
+from idunno.models.known.imports import MODULES
+from idunno.models.requirements.lines import name_of
+from idunno.planner.advice.attempts import Attempt, plan_attempt
+from idunno.planner.advice.carrying import carried_options
+from idunno.planner.builds.build import Build, plan_build
+from idunno.planner.builds.candidates import Candidate
+from idunno.planner.builds.choosing import own_build, server_builds
+from idunno.planner.builds.moving import for_dockerfile, is_started, of_whole_project
+from idunno.planner.dockerfiles.base_image import has_newer_syntax
+from idunno.planner.dockerfiles.serving import SeveralApps
+from idunno.planner.dockerfiles.writing import write_dockerfile
+from idunno.planner.packages.choosing import LISTS
+from idunno.planner.projects.commands import recipes_in
+from idunno.planner.projects.services import folder_for
+from idunno.planner.runs.options import ProjectOptions
+from idunno.planner.starts.recipes import Recipe
+
+log = logging.getLogger("idunno.client")
+
+
+class Suggestion(NamedTuple):
+    """What a container adds, and the plan for each app that it could serve."""
+
+    gains: list[str]
+    choices: Sequence[Attempt]
+    other_dockerfiles: Sequence[str] = ()
+
+
+def suggest(attempt: Attempt, lacks: Sequence[Finding]) -> Suggestion | None:
+    try:
+        options = of_whole_project(attempt.options)
+        folder = folder_for(Path(options.path), options)
+        candidates = server_builds(folder)
+        if options.web:
+            candidates = [one for one in candidates if is_started(folder, one.build.dockerfile, options)]
+        if candidates:
+            return _with_own_dockerfile(attempt, options, candidates, lacks)
+        if lacks and not own_build(folder.root, options).dockerfile:
+            return _with_written_dockerfile(options, lacks)
+    except (InvalidArgument, OSError, RecursionError) as error:  # rule 1: the deploy's own messages stand
+        log.info("no container is suggested: %s", error)
+    return None
+
+
+def plan_candidate(candidate: Candidate, options: ProjectOptions) -> Attempt:
+    """`options`: with the path of the project. Raises InvalidArgument, OSError."""
+    options = carried_options(candidate, for_dockerfile(options, candidate.build))
+    if candidate.only_lacks_command and not (options.command or options.arguments):
+        build = plan_build(Path(options.path), options, lambda name, path: "")
+        options = replace(options, command=_usual_command(build, options))
+    return plan_attempt(options, candidate=candidate)
+
+
+def _with_own_dockerfile(
+    attempt: Attempt, options: ProjectOptions, candidates: Sequence[Candidate], lacks: Sequence[Finding]
+) -> Suggestion | None:
+    best, *others = candidates
+    if _is_unknown_to(attempt, best):
+        lacks = [*lacks, Finding.outside_container(Gain.OWN_IMAGE, "")]
+    if not lacks:
+        return None
+    planned = plan_candidate(best, options)
+    paths = [os.path.normpath(os.path.join(options.path, one.build.dockerfile)) for one in others]
+    return Suggestion(gains, [planned], paths) if (gains := _gains(planned, lacks)) else None
+
+
+def _is_unknown_to(attempt: Attempt, candidate: Candidate) -> bool:
+    """Whether the owner starts the app in a way that the sandbox's plan has not looked at."""
+    if attempt.found is None or attempt.options.web or not candidate.starts_server:
+        return False
+    if candidate.modules.isdisjoint(attempt.found.modules):
+        return candidate.is_documented or not candidate.starts_other_script
+    return bool(candidate.build_args or candidate.target or (candidate.run_line and candidate.run_line.arguments))
+
+
+def _with_written_dockerfile(options: ProjectOptions, lacks: Sequence[Finding]) -> Suggestion | None:
+    try:
+        planned = plan_attempt(options)
+    except SeveralApps as error:
+        if options.web or all(one.remedy.container != Gain.OWN_SERVER for one in lacks):
+            return None
+        return Suggestion([Gain.OWN_SERVER], [plan_attempt(options.taking(one)) for one in offers_in(error.findings)])
+    return Suggestion(gains, [planned]) if (gains := _gains(planned, lacks)) else None
+
+
+def _gains(planned: Attempt, lacks: Sequence[Finding]) -> list[str]:
+    gains = [one.remedy.container for one in lacks if planned.build and _is_supplied(one, planned.build)]
+    specific = [one for one in gains if one != Gain.OWN_IMAGE]  # these say more
+    return list(dict.fromkeys(specific or gains))
+
+
+def _usual_command(build: Build, options: ProjectOptions) -> str:
+    """Raises InvalidArgument, OSError."""
+    serving = write_dockerfile(build.context.root, options, build.context.sizes()).serving
+    line, folder = serving.line, build.project.folder
+    installed = "".join([build.text, *(folder.text(name) for name in LISTS if name in folder.files)])
+    if line.startswith("gunicorn ") and "gunicorn" not in installed:
+        line = f"flask --app {line.split()[1]} run --port $PORT"
+    return f"cd {shlex.quote(serving.directory)} && {line}" if serving.directory else line
+
+
+def _is_supplied(lack: Finding, build: Build) -> bool:
+    folder = build.project.folder
+    if lack.remedy.container == Gain.NEWER_PYTHON:  # and not a typing error
+        return any(has_newer_syntax(folder, name) for name in folder.files if name.endswith(".py"))
+    if lack.remedy.container == Gain.OWN_IMAGE:
+        return build.written is None
+    if lack.remedy.container == Gain.PYTHON:
+        return _has_other_python(build.recipe)
+    if lack.remedy.container == Gain.IMPORTED:
+        module = lack.subject
+        return MODULES.get(module, name_of(module)) in map(name_of, build.text.split())
+    declaring = [one for one in recipes_in(folder) if one.source == lack.file]
+    if not declaring:
+        return True
+    if build.written is not None:
+        return posixpath.basename(lack.file) in build.text or lack.file == build.written.source
+    used = [build.recipe, *filter(None, [build.project.service])]
+    return any(one.source == lack.file for one in used) or declaring[0].kind == "script"
+
+
+def _has_other_python(recipe: Recipe) -> bool:
+    version = pythons.of_image(recipe.base)
+    return not version or bool(pythons.unmet({recipe.source: version}))

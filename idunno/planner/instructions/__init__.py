@@ -1,0 +1,1 @@
+"""The `docker build` and `docker run` lines of a project. They are only suggested, never run."""
