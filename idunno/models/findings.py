@@ -75,7 +75,6 @@ class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):
     links: tuple[str, ...] = ()  # as `--link` takes them
     volumes: tuple[str, ...] = ()
     env: tuple[tuple[str, str], ...] = ()  # every user may read these values
-    secrets: tuple[str, ...] = ()
     health_path: bool = False
     stop_timeout_s: int = 0
     command: str = ""  # for a container

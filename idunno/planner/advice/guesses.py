@@ -172,8 +172,8 @@ def _of_services(options: ProjectOptions, found: FoundModel, code: Code) -> Iter
             yield Finding(Kind.GUESS, file, text, Remedy(ports=(port,) if port else ()))
     if services and not (options.env_file or found.unused_env_file):
         given = {*options.variables, *options.access.secret_names, *options.config.secrets}
-        for key in (one for one in api_keys(code) if one not in given):
-            text = f"it reads the key {key}, which is not set: if it needs that, add `--secret {key}`"
+        if keys := [one for one in api_keys(code) if one not in given]:
+            text = f"it reads {some_of(keys)}, which is not set: for a key that it needs, add `--secret {keys[0]}`"
             yield Finding(Kind.GUESS, "", text)
 
 

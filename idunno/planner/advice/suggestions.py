@@ -20,13 +20,14 @@ from idunno.models.requirements.lines import name_of
 from idunno.planner.advice.attempts import Attempt, plan_attempt
 from idunno.planner.advice.carrying import carried_options
 from idunno.planner.builds.build import Build, plan_build
-from idunno.planner.builds.candidates import Candidate
+from idunno.planner.builds.candidates import Candidate, entry_files
 from idunno.planner.builds.choosing import own_build, server_builds
 from idunno.planner.builds.moving import for_dockerfile, is_started, of_whole_project
 from idunno.planner.dockerfiles.base_image import has_newer_syntax
 from idunno.planner.dockerfiles.serving import SeveralApps
 from idunno.planner.dockerfiles.writing import write_dockerfile
 from idunno.planner.packages.choosing import LISTS
+from idunno.planner.projects import apps
 from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import ProjectOptions
@@ -49,14 +50,23 @@ def suggest(attempt: Attempt, lacks: Sequence[Finding]) -> Suggestion | None:
         folder = folder_for(Path(options.path), options)
         candidates = server_builds(folder)
         if options.web:
-            candidates = [one for one in candidates if is_started(folder, one.build.dockerfile, options)]
+            candidates = [one for one in candidates if _serves_named_app(one, options)]
         if candidates:
-            return _with_own_dockerfile(attempt, options, candidates, lacks)
+            return _with_own_dockerfile(attempt, replace(options, web=""), candidates, lacks)
         if lacks and not own_build(folder.root, options).dockerfile:
             return _with_written_dockerfile(options, lacks)
     except (InvalidArgument, OSError, RecursionError) as error:  # rule 1: the deploy's own messages stand
         log.info("no container is suggested: %s", error)
     return None
+
+
+def _serves_named_app(candidate: Candidate, options: ProjectOptions) -> bool:
+    """A command that is not understood is taken to start the project's only app."""
+    folder = candidate.build.folder
+    named = [app.file for app in apps.named(folder, apps.apps_in(folder, options.variables), options.web)]
+    if named and named == entry_files(folder) and not candidate.starts_other_script:
+        return True
+    return is_started(folder, candidate.build.dockerfile, options)
 
 
 def plan_candidate(candidate: Candidate, options: ProjectOptions) -> Attempt:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import msgspec
 
-from idunno.models.findings import Finding, Gain, Kind, Offer, Remedy
+from idunno.base.errors import InvalidArgument
+from idunno.models.findings import Finding, Gain, Kind, Offer, Remedy, findings_of
 from idunno.models.hosted.changed_files import is_within
 from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
@@ -40,7 +41,9 @@ class WholeCommand:
         volumes = (*options.config.volumes, *self.volumes)
         config = msgspec.structs.replace(options.config, env=options.variables, volumes=volumes)
         findings = unsupplied([*carried, *self.attempt.findings], config, options.model)
-        return [one for one in findings if not (one.kind == Kind.ENV_FILE and options.env_file)]
+        if options.env_file is None:
+            return findings
+        return [one for one in findings if one.kind != Kind.ENV_FILE and one.subject != str(options.env_file)]
 
     def lines(self) -> list[str]:
         if not (self.volumes or self.links):
@@ -63,8 +66,14 @@ def completed_offer(offer: Offer, own: Attempt) -> list[WholeCommand]:
     options = own.options.taking(offer)
     if (options.path, options.web) == (own.options.path, own.options.web):
         return [completed(replace(own, options=options))]
-    other = _plan_offered(options, own)
-    essential = (Gain.PROGRAMS, Gain.WEBSOCKETS, Gain.IMPLIED, Gain.PORTS, Gain.LINKS)
+    try:
+        other = _plan_offered(options, own)
+    except InvalidArgument as error:
+        if not offer.web:
+            raise
+        refused = Attempt(options, findings=[*findings_of(error), Finding.outside_container(Gain.OWN_IMAGE, "")])
+        return _in_a_container(refused, _lacks(refused))
+    essential = (Gain.PROGRAMS, Gain.WEBSOCKETS, Gain.IMPLIED, Gain.PORTS, Gain.LINKS, Gain.SYSTEM_PACKAGES)
     lacks = [one for one in _lacks(other) if one.remedy.container in essential]
     return _in_a_container(other, lacks) or [completed(other)]
 
@@ -119,14 +128,12 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCom
 def completed(attempt: Attempt) -> WholeCommand:
     """With the remedies of its findings."""
     findings = [*attempt.findings, *attempt.guesses]
-    # A volume would hide the next version of a database that is only read.
-    remedies = [one.remedy for one in findings if one.kind != Kind.DATABASE]
     options = carried_options(attempt.candidate, attempt.options) if attempt.candidate else attempt.options
-    for remedy in remedies:
-        options = _with_remedy(options, remedy)
+    for finding in findings:
+        options = _with_remedy(options, finding.remedy)
     if attempt.found is not None:
         options = replace(options, env_file=options.env_file or attempt.found.unused_env_file)
-    if volumes := _new_volumes(options, remedies):
+    if volumes := _new_volumes(options, [one.remedy for one in _deciding_volumes(attempt, findings)]):
         options = _without_counts(options)
     return WholeCommand(options, volumes, attempt, links=_new_links(options, findings))
 
@@ -139,9 +146,16 @@ def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:
     if remedy.command and not options.command:
         options = replace(options, command=remedy.command, web="")
     ports = set(options.access.ports) | (set(remedy.ports) - set(options.config.network))
-    secrets = dict.fromkeys([*options.access.secrets, *remedy.secrets])
-    access = msgspec.structs.replace(options.access, ports=tuple(sorted(ports)), secrets=tuple(secrets))
+    access = msgspec.structs.replace(options.access, ports=tuple(sorted(ports)))
     return replace(options, access=access, env={**dict(remedy.env), **options.env})
+
+
+def _deciding_volumes(attempt: Attempt, findings: Sequence[Finding]) -> list[Finding]:
+    """An owner who publishes an image has said what it must keep, so a guess adds nothing. And a
+    volume would hide the next version of a database that is only read."""
+    is_declared = attempt.candidate is not None and attempt.candidate.is_published
+    ignored = (Kind.DATABASE, Kind.GUESS) if is_declared else (Kind.DATABASE,)
+    return [one for one in findings if one.kind not in ignored]
 
 
 def _new_volumes(options: ProjectOptions, remedies: Sequence[Remedy]) -> list[str]:

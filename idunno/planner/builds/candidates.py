@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Final
 
 from idunno.planner.builds.own_build import OwnBuild
-from idunno.planner.instructions.choosing import build_line_for, run_line_for
+from idunno.planner.instructions.choosing import build_line_for, has_published_image, run_line_for
 from idunno.planner.instructions.documents import is_image_of
 from idunno.planner.projects import apps, own_servers, scripts
 from idunno.planner.projects.commands import commands_of, file_of, steps_of
@@ -79,6 +79,10 @@ class Candidate:
     @property
     def is_documented(self) -> bool:
         return self.build.service is not None or self.run_line is not None
+
+    @property
+    def is_published(self) -> bool:
+        return has_published_image(self._folder, self.build.dockerfile)
 
     @cached_property
     def is_other_program(self) -> bool:

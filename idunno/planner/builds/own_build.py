@@ -14,6 +14,7 @@ from idunno.planner.projects.folder import Folder, parents
 from idunno.planner.starts.recipes import Recipe, of_all_stages
 
 _TOOLING_FOLDER: Final = re.compile(r"(?i)\.?(docker(files)?|containers?|deploy(ments?)?|build|ci|infra|ops)")
+_BUILD_FILE: Final = re.compile(r"(?i)(docker|container)file|compose|\.(sh|md)$|^\.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +59,16 @@ def _fit(directory: Path, recipe: Recipe) -> tuple[int, bool]:
         if re.fullmatch(r"\w[\w/-]*\.\w+", word)
     }
     found = sum(any(glob.iglob(name, root_dir=directory)) for name in named)
-    return found, not _TOOLING_FOLDER.fullmatch(directory.resolve().name)
+    return found, not _is_tooling(directory.resolve())
+
+
+def _is_tooling(directory: Path) -> bool:
+    """Such as docker/, or a docker/cpu/ without code of its own."""
+    if _TOOLING_FOLDER.fullmatch(directory.name):
+        return True
+    return bool(_TOOLING_FOLDER.fullmatch(directory.parent.name)) and all(
+        map(_BUILD_FILE.search, os.listdir(directory))
+    )
 
 
 def project_with(dockerfile: Path) -> Path:

@@ -30,6 +30,7 @@ from idunno.planner.builds.build import Build
 from idunno.planner.builds.launches import ContainerStart, expected_config
 from idunno.planner.builds.plans import ContainerPlan
 from idunno.planner.compat import stored_findings
+from idunno.planner.projects.differences import left_out_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
 
@@ -82,13 +83,14 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
     )
     entry = {"entry": "", "api": "", "runtime": WEB, "launch": msgspec.to_builtins(launch, order="sorted")}
     env_file = _unused_env_file(build, options) if build else None
+    left_out = [left_out_env_file(env_file)] if env_file else []
     framework = container.framework
     return FoundModel(
         WEB,
         [*plan.files, made_file(ENTRY, json.dumps(entry).encode())],
         [f"{framework} keeps its sessions in one process, so its command counts as one worker"] if framework else [],
         machine_version=CONTAINERS_SINCE,
-        findings=[*map(Finding.plain, _warnings(plan, container, env_file)), *differences],
+        findings=[*left_out, *map(Finding.plain, _warnings(plan, container)), *differences],
         unused_env_file=env_file,
         secrets=start.secrets,
         image=image,
@@ -117,10 +119,7 @@ def _supplied(plan: ContainerPlan) -> set[str]:
     return {*RunFiles.among(plan.files).toml.env, *options.env, *options.access.secret_names, *in_file}
 
 
-def _warnings(plan: ContainerPlan, container: Container, env_file: Path | None) -> Iterator[str]:
-    if env_file is not None:
-        file = shlex.quote(str(env_file))
-        yield f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
+def _warnings(plan: ContainerPlan, container: Container) -> Iterator[str]:
     command = plan.options.command or " ".join(container.command)
     if redacted(command).count("***") > len(re.findall(r"\$\{?\w", command)):  # a variable is no value
         yield "every user can read the container's command, which may hold credentials: use `--secret`"

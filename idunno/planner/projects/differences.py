@@ -10,11 +10,13 @@ import posixpath
 import re
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain, Kind, Remedy
 from idunno.models.hosted.variables import READ_AT_START
+from idunno.models.known.credential_files import ENV_TEMPLATE
 from idunno.models.known.credentials import is_credential, redacted
 from idunno.models.requirements import indexes
 from idunno.planner.packages.known_packages import NAMES
@@ -167,6 +169,17 @@ def _of_variables(declared: Declarations, modules: Sequence[str], given: Given) 
 def unset_secret(source: str, name: str) -> Finding:
     text = f"the variable {name} is not set: if the app needs it, add --secret {shlex.quote(name)}"
     return Finding(Kind.VARIABLE, source, text, subject=name)
+
+
+def left_out_env_file(path: Path) -> Finding:
+    file = shlex.quote(str(path))
+    how = (
+        "fill in a copy, and name that with `--env-file`"
+        if ENV_TEMPLATE.fullmatch(path.name)
+        else f"add `--env-file {file}`"
+    )
+    text = f"{file} is left out, so its variables are not set: if the code needs them, {how}"
+    return Finding(Kind.OTHER, "", text, subject=str(path))
 
 
 def unread_env_file(source: str, file: str) -> Finding:

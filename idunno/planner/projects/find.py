@@ -38,6 +38,7 @@ from idunno.planner.packages.selection import DEVELOPMENT
 from idunno.planner.projects import apps, own_servers, saved_models, sending
 from idunno.planner.projects.apps import App
 from idunno.planner.projects.declarations import declared_pythons
+from idunno.planner.projects.differences import left_out_env_file
 from idunno.planner.projects.drafts import draft_advice
 from idunno.planner.projects.folder import HIDDEN, Folder, parents
 from idunno.planner.projects.services import folder_for
@@ -421,10 +422,11 @@ def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, opti
     unused = [path for path in unused if not _is_in_settings(path, options)]
     if not unused:
         return found
-    path = min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))
-    file = shlex.quote(str(path))
-    warning = f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
-    return replace(found, findings=[Finding.plain(warning), *found.findings], unused_env_file=path)
+    path = min(
+        unused, key=lambda one: (one.name != ".env", bool(ENV_TEMPLATE.fullmatch(one.name)), "prod" not in one.name)
+    )
+    live = None if ENV_TEMPLATE.fullmatch(path.name) else path
+    return replace(found, findings=[left_out_env_file(path), *found.findings], unused_env_file=live)
 
 
 def _is_in_settings(env_file: Path, options: ProjectOptions) -> bool:

@@ -14,6 +14,9 @@ from idunno.models.known import weights
 _NOT_WRITTEN: Final = re.compile(
     r"/(etc|run|var/run|usr/lib)/.*|.*\.(env|sock|ya?ml|toml|ini|conf|pem)|.*/node_modules"
 )
+_DOWNLOAD_CACHE: Final = re.compile(
+    r"[/._-]cache($|/(?!pip|uv|pypoetry))|/nltk_data$|/\.(keras|u2net|EasyOCR|paddleocr)"
+)
 
 
 def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *, in_container: bool) -> Finding:
@@ -26,13 +29,16 @@ def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *,
     is_read_only = "ro" in ",".join(modes).split(",") or _NOT_WRITTEN.fullmatch(target)
     in_project = posixpath.join(posixpath.dirname(source), origin if origin.startswith(".") else path)
     has_code = f"{workdir}/".startswith(f"{target}/") or _has_code(posixpath.normpath(in_project), files)
-    if is_read_only or has_code or "$" in volume.removeprefix(origin) or not is_data(f"{target}/file"):
+    has_downloads = in_container and bool(_DOWNLOAD_CACHE.search(target))
+    is_kept = has_downloads or is_data(f"{target}/file")
+    if is_read_only or has_code or "$" in volume.removeprefix(origin) or not is_kept:
         return Finding(Kind.VOLUME, source, lost, subject=target)
     if path.startswith("/") and not in_container:
         text = f"{lost}: only a container can keep a path outside the project"
         return Finding(Kind.VOLUME, source, text, Remedy(container=Gain.VOLUME_PATH), target)
     text = f"{lost}: {how_to_keep('NAME', [path])}"
-    return Finding(Kind.VOLUME, source, text, Remedy(volumes=volumes_for([path])), target)
+    # A worker has no internet to fill a cache.
+    return Finding(Kind.VOLUME, source, text, Remedy(volumes=volumes_for([path]), fetch=has_downloads), target)
 
 
 def _as_the_app_sees_it(origin: str, target: str, workdir: str, *, in_container: bool) -> str:

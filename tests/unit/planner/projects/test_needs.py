@@ -134,12 +134,12 @@ def test_one_message_has_all_and_its_command_lacks_nothing(server):
         ({"app.py": FLASK + LOADS}, ["--fetch"]),
         (
             {"app.py": f"{FLASK}{LOADS}import os, groq\ngroq.Groq(api_key=os.getenv('GROQ_API_KEY'))"},
-            ["--fetch --secret GROQ_API_KEY --network 443"],
+            ["--fetch --network 443"],
         ),
         ({"app.py": f"{FLASK}{LOADS}import requests\ndef get(url): requests.get(url)"}, ["--fetch"]),
         (
             {"app.py": f"{FLASK}{LOADS}import openai\nopenai.OpenAI()"},
-            ["--fetch --secret OPENAI_API_KEY --network 443"],
+            ["--fetch --network 443"],
         ),
         ({"app.py": f"{FLASK}{LOADS}import ollama\nollama.chat()"}, ["--fetch --network 11434"]),
         (

@@ -21,7 +21,8 @@ FILES = ["src/app.py", "weights/best.pt", "data/seed.csv"]
         ("./src:/app/src", None, None),
         ("./weights:/weights", None, None),
         ("./data:/app/data:ro", None, None),
-        ("hub:/root/.cache/huggingface", None, None),
+        ("hub:/root/.cache/huggingface", None, "/root/.cache/huggingface"),
+        ("pip:/root/.cache/pip", None, None),
         ("./.env:/app/.env", None, None),
     ],
 )
