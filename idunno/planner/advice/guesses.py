@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator
+from typing import Final
 
 from idunno.base.text import some_of
 from idunno.models.findings import Finding, Gain, Kind, Remedy
@@ -31,16 +32,23 @@ from idunno.planner.needs.services import HTTPS, HUB_CLIENTS, api_keys, local_se
 from idunno.planner.projects.commands import file_of
 from idunno.planner.runs.options import ProjectOptions
 
+MODULES_MAX: Final = 150
+"""More code is mostly optional features, so only a run shows what it needs."""
+
 
 def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None) -> Iterator[Finding]:
     """Raises OSError."""
     if build is not None:
         modules, directory = started_code(build)
+        if len(modules or [name for name in build.project.folder.files if name.endswith(".py")]) > MODULES_MAX:
+            return
         code = Code.in_folder(build.project.folder, modules, options.variables)
         yield from _of_streamlit(build, code)
         yield from _of_page(options, code)
         yield from _of_own_image(build, code)
     elif found.runtime in (WEB, "python"):
+        if len(found.modules) > MODULES_MAX:
+            return
         code, directory = Code.of_version(found, options.variables), found.run_files.launch.directory
         yield from _of_sandbox(found, code)
     else:

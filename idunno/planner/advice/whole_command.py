@@ -114,7 +114,7 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCom
     if not (lacks or is_open) or (suggestion := suggest(attempt, lacks)) is None:
         return []
     # A container has no more network than the sandbox, and its own build may download.
-    refusals = [one for one in attempt.findings if one.kind == Kind.REFUSED_CALL]
+    refusals = [one for one in attempt.findings if one.kind in (Kind.REFUSED_CALL, Kind.CHANGED_FILES)]
     refusals += [one for one in lacks if one.remedy.links]
     commands = []
     for planned in suggestion.choices:

@@ -57,7 +57,7 @@ class Candidate:
         images = [stage for stage in parsed.stages if stage.name and (stage.recipe.command or stage.recipe.entrypoint)]
         tag = self.run_line.image.rpartition(":")[2] if self.run_line else ""
         wanted = [stage for stage in images if stage.name in (tag, *tag.split("-")) and stage.name != "main"]
-        if hardware_in(last.name, last.recipe.base) == Hardware.OTHER:
+        if self.build.service is None and hardware_in(last.name, last.recipe.base) == Hardware.OTHER:
             wanted = [stage for stage in images if hardware_in(stage.name) == Hardware.CPU] or wanted
         return wanted[-1].name if wanted and wanted[-1] is not last else ""
 
@@ -89,6 +89,8 @@ class Candidate:
         """Rule 1."""
         if not self.modules and self._runs_tool():
             return True
+        if self.build.outer_dockerfile():  # its paths are those of a folder above
+            return False
         entries = entry_files(self._folder)
         return bool(entries) and not (any(map(self.has_file, entries)) or self._installs_project())
 
@@ -118,7 +120,7 @@ class Candidate:
         if not re.search(r"python|\.py\b", line) or re.search("corn|serve|streamlit|flask|port", line):
             return True
         servers = [*apps.apps_in(self._folder, {}), *own_servers.servers_in(self._folder)]
-        return any(one.file in self.modules for one in servers)
+        return any(one.file in self.modules or posixpath.basename(one.file) in line.split() for one in servers)
 
     @property
     def only_lacks_command(self) -> bool:
