@@ -143,9 +143,14 @@ def _unused_env_file(build: Build, options: ProjectOptions) -> Path | None:
         return None
     supplied = {*options.variables, *options.config.secrets, *options.access.secrets}
     names = [name for name, why in build.context.left_out.items() if why != IGNORE and ENV_FILE.fullmatch(name)]
+    names = [name for name in names if not _is_of_front_end(build, name)]
     for name in sorted(names, key=lambda one: (one != ".env", "prod" not in one)):
         path = build.context.root / name
         with suppress(OSError):
             if os.path.isfile(path) and not ENV_TEMPLATE.fullmatch(path.name) and not names_in(path) <= supplied:
                 return path
     return None
+
+
+def _is_of_front_end(build: Build, env_file: str) -> bool:
+    return "/" in env_file and (build.context.root / env_file).with_name("package.json").is_file()

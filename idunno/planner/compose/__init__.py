@@ -1,1 +1,1 @@
-"""Reads a project as `docker compose up` does (docs/reference/compose.md)."""
+"""Reads a project as `docker compose up` does (`idunno docs compose`)."""
