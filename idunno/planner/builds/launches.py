@@ -15,7 +15,7 @@ from idunno.models.known.credentials import is_credential
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.release import unrun_release
 from idunno.planner.projects.commands import commands_of, file_of
-from idunno.planner.projects.differences import bounded, unread_env_file
+from idunno.planner.projects.differences import READS_ENV_FILE, bounded, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import private_values, servers, unapplied
 from idunno.planner.starts.recipes import Recipe
@@ -94,6 +94,15 @@ class ContainerStart:
             found += self._build.written.findings
         return bounded(found)
 
+    def passed_variables(self, supplied: Collection[str]) -> set[str]:
+        """The variables of Compose's .env file that take full effect without `--env-file`."""
+        passed = {*supplied, *self.secrets}
+        if self._build is None or self._build.service.env_files:
+            return passed
+        if any(READS_ENV_FILE.search(text.upper()) for _, text in self._modules()):
+            return passed
+        return passed | private_values.interpolated_names(self._build.service, passed)
+
     def _declared_command(self) -> Words:
         if self._build is not None and self._build.written is not None:  # its CMD has `--command`
             return ()
@@ -154,8 +163,9 @@ class ContainerStart:
         return unmounted(source, volume, self._config.working_dir or "/", files, in_container=True)
 
     def _of_service(self, supplied: Collection[str]) -> Iterator[Finding]:
-        if (service := self._service) is None:
+        if self._service is None:
             return
+        service = self._service.declared or self._service  # the image applies its own ENV and WORKDIR
         source = service.source
         for name, value in service.env.items():
             if name not in supplied and self.variables.get(name) != value:

@@ -82,7 +82,7 @@ def container_version(plan: ContainerPlan, image: SavedImage | None, fingerprint
         container=container,
     )
     entry = {"entry": "", "api": "", "runtime": WEB, "launch": msgspec.to_builtins(launch, order="sorted")}
-    env_file = _unused_env_file(build, options) if build else None
+    env_file = _unused_env_file(build, options, start) if build else None
     left_out = [left_out_env_file(env_file)] if env_file else []
     framework = container.framework
     return FoundModel(
@@ -137,7 +137,7 @@ def _ignores_arguments(command: tuple[str, ...], count: int) -> bool:
     return False
 
 
-def _unused_env_file(build: Build, options: ProjectOptions) -> Path | None:
+def _unused_env_file(build: Build, options: ProjectOptions, start: ContainerStart) -> Path | None:
     """The likeliest one that is withheld, and whose variables nothing else supplies."""
     if options.env_file:
         return None
@@ -148,7 +148,8 @@ def _unused_env_file(build: Build, options: ProjectOptions) -> Path | None:
         path = build.context.root / name
         with suppress(OSError):
             if os.path.isfile(path) and not ENV_TEMPLATE.fullmatch(path.name) and not names_in(path) <= supplied:
-                return path
+                is_passed = path.name == ".env" and names_in(path) <= start.passed_variables(supplied)
+                return None if is_passed else path  # another file would replace the values that Compose uses
     return None
 
 

@@ -37,6 +37,8 @@ _OF_THE_IMAGE: Final = re.compile(
     r"|(LANG|LC_\w+)=(C|en_US)\b.*"
 )
 """The variables that change no response, or that idunno has read as a part of the command."""
+READS_ENV_FILE: Final = re.compile(r"""DOTENV|ENV_FILE|READ_ENV|BASESETTINGS|\.ENV[\w.]*["']""")
+"""For code in upper case."""
 _NAMES_INDEX: Final = re.compile(r"(PIP|UV)_\w*(INDEX|INDEX_URL|FIND_LINKS)|PIPENV_PYPI_MIRROR")
 _PLAIN_BASE: Final = re.compile(r"(.*/)?(python\d*|uv|uvicorn-gunicorn[\w-]*|custom)([:@].*)?|")
 _WEBSOCKET: Final = re.compile(

@@ -9,11 +9,11 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -38,15 +38,13 @@ from idunno.planner.packages.selection import DEVELOPMENT
 from idunno.planner.projects import apps, own_servers, saved_models, sending
 from idunno.planner.projects.apps import App
 from idunno.planner.projects.declarations import declared_pythons
-from idunno.planner.projects.differences import left_out_env_file
+from idunno.planner.projects.differences import READS_ENV_FILE, left_out_env_file
 from idunno.planner.projects.drafts import draft_advice
 from idunno.planner.projects.folder import HIDDEN, Folder, parents
 from idunno.planner.projects.services import folder_for
 from idunno.planner.projects.web_app import web_version
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
-
-_READS_ENV_FILE: Final = re.compile(r"""DOTENV|ENV_FILE|READ_ENV|BASESETTINGS|\.ENV[\w.]*["']""")
 
 
 def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -231,7 +229,7 @@ def _with_ignored(folder: Folder, found: FoundModel, ignored: Sequence[App], opt
 def _offers(folder: Folder, candidates: Sequence[App], options: ProjectOptions) -> tuple[Offer, ...]:
     places = [".env", *(str(Path(app.file).with_name(".env")) for app in candidates if len(candidates) == 1)]
     found_there = [folder.root / one for one in places if folder.skipped.get(one) == HIDDEN]
-    found_there = [path for path in found_there if not _is_in_settings(path, options)]
+    found_there = [path for path in found_there if not _is_supplied(path, options)]
     options = replace(options, env_file=options.env_file or next(iter(found_there), None))
     return tuple(replace(options, web=str(app)).offer() for app in candidates[: saved_models.SHOWN_MAX])
 
@@ -419,21 +417,23 @@ def _with_env_warning(root: Path, found: FoundModel, folder: Folder | None, opti
     unused = [root / name for name in names if folder is None or _may_read(folder, found.modules, name)]
     if root.suffix == ".py" and (beside := root.with_name(".env")).is_file():
         unused.append(beside)
-    unused = [path for path in unused if not _is_in_settings(path, options)]
+    unused = [path for path in unused if not _is_supplied(path, options)]
     if not unused:
         return found
     path = min(
         unused, key=lambda one: (one.name != ".env", bool(ENV_TEMPLATE.fullmatch(one.name)), "prod" not in one.name)
     )
+    if path.name == ".env" and _is_supplied(path, options, found.secrets):
+        return found
     live = None if ENV_TEMPLATE.fullmatch(path.name) else path
     return replace(found, findings=[left_out_env_file(path), *found.findings], unused_env_file=live)
 
 
-def _is_in_settings(env_file: Path, options: ProjectOptions) -> bool:
-    """Whether the name's settings, with the flags, supply all variables of this file."""
-    if not (options.config.env or options.config.secrets):
+def _is_supplied(env_file: Path, options: ProjectOptions, of_compose: Collection[str] = ()) -> bool:
+    """Whether the name's settings or Compose, with the flags, supply all variables of this file."""
+    if not (options.config.env or options.config.secrets or of_compose):
         return False
-    supplied = {*options.variables, *options.config.secrets, *options.access.secrets}
+    supplied = {*options.variables, *options.config.secrets, *options.access.secrets, *of_compose}
     try:
         return names_in(env_file) <= supplied
     except OSError:
@@ -450,4 +450,4 @@ def _may_read(folder: Folder, modules: Sequence[str], env_file: str) -> bool:
         return True
     code = "".join(map(folder.text, modules)).upper()  # pydantic's settings ignore case
     names = re.findall(r"(?m)^\s*(?:export )?(\w+)\s*=", folder.text(env_file))
-    return bool(_READS_ENV_FILE.search(code)) or not set(map(str.upper, names)).isdisjoint(re.findall(r"\w+", code))
+    return bool(READS_ENV_FILE.search(code)) or not set(map(str.upper, names)).isdisjoint(re.findall(r"\w+", code))

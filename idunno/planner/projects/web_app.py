@@ -36,7 +36,7 @@ from idunno.planner.projects.folder import TESTS, Folder, joined, parents
 from idunno.planner.projects.starting import Choice
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.runs.supplied import names_in
-from idunno.planner.starts.private_values import secrets_of_environment, secrets_of_sandbox
+from idunno.planner.starts.private_values import secrets_of_sandbox
 from idunno.planner.starts.servers import PYTHON
 
 _MARKED: Final = Section[CodePaths](size_max=2)
@@ -128,8 +128,7 @@ def _secrets_of_compose(declared: Declarations, launch: Launch, options: Project
     if service is None:
         return {}
     arguments = _start(declared.choice, launch).arguments
-    of_start = secrets_of_sandbox(service, launch.app, arguments, declared.folder.root, options)
-    return secrets_of_environment(service, options) | of_start
+    return secrets_of_sandbox(service, launch.app, arguments, declared.folder.root, options)
 
 
 def _marked(folder: Folder, modules: Sequence[str]) -> CodePaths:

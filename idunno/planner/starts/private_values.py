@@ -20,9 +20,9 @@ from blake3 import blake3
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
-from idunno.models.hosted.variables import COMPOSE_BUILD, COMPOSE_COMMAND, expanded, is_settable
+from idunno.models.hosted.variables import COMPOSE_BUILD, COMPOSE_COMMAND, READ_AT_START, expanded, is_settable
 from idunno.models.known.credentials import is_credential
-from idunno.planner.compose.services import CommandLine, Service, is_unset
+from idunno.planner.compose.services import CommandLine, Service, is_unset, values_in
 from idunno.planner.compose.values import PRIVATE, Origin, Use, Value, reference
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe
@@ -74,6 +74,24 @@ def secrets_of_environment(recipe: Recipe, options: ProjectOptions) -> dict[str,
     return secrets
 
 
+def interpolated_names(recipe: Recipe, supplied: Collection[str]) -> set[str]:
+    """The variables that a service uses, except for those behind an entry of its `environment`
+    that is not among `supplied`."""
+    if (service := recipe.compose) is None:
+        return set()
+    used = [*values_in(service.definition), *service.environment.values(), *build_arguments(service).values()]
+    missing = [value for name, value in service.environment.items() if name not in supplied]
+    return _names_in(used) - _names_in(missing)
+
+
+def _names_in(values: Iterable[Value]) -> set[str]:
+    names: set[str] = set()
+    for value in values:
+        written = re.findall(r"\$\{?(\w+)", value.written.replace("$$", ""))  # also one that repeats its default
+        names.update(written, value.names(*PRIVATE))
+    return names
+
+
 def container_command(
     recipe: Recipe, shown: Words, root: Path, options: ProjectOptions
 ) -> tuple[Words, dict[str, str]]:
@@ -107,10 +125,16 @@ def written_command(recipe: Recipe, shown: Words, root: Path, options: ProjectOp
 def secrets_of_sandbox(
     recipe: Recipe, app: str, arguments: Words, root: Path, options: ProjectOptions
 ) -> dict[str, str]:
-    """The sandbox expands a script's arguments, but not a factory's. Raises InvalidArgument."""
+    """Those of `environment` and of the start. The sandbox expands a script's arguments, but not a
+    factory's. Raises InvalidArgument."""
     if recipe.compose is not None and (found := _REFERENCE.search(app)):
         raise _unpassable(recipe, found[0].strip("${}"), options)
-    return _secrets_of_arguments(recipe, arguments, root, options)
+    of_environment = {
+        name: text
+        for name, text in secrets_of_environment(recipe, options).items()
+        if name != "PATH" and not READ_AT_START.fullmatch(name)  # the sandbox has its own
+    }
+    return of_environment | _secrets_of_arguments(recipe, arguments, root, options)
 
 
 def _secrets_of_arguments(recipe: Recipe, arguments: Words, root: Path, options: ProjectOptions) -> dict[str, str]:

@@ -13,7 +13,9 @@ from idunno.models.findings import Kind
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.variables import expanded
+from idunno.models.images.config import RunConfig
 from idunno.models.kinds.repositories import Choices
+from idunno.planner.builds.launches import ContainerStart
 from idunno.planner.builds.plans import plan_container
 from idunno.planner.builds.versions import container_version
 from idunno.planner.compose.loading import Loader
@@ -219,6 +221,40 @@ def test_keys_services_and_unset_variables_have_one_finding_each():
     assert all(word in keys.text for word in ("ipc", "user", "GPU"))
     assert "restart" not in keys.text
     assert (services.kind, "db, cache" in services.text, "ONE, TWO" in variables.text) == (Kind.SERVICE, True, True)
+
+
+def test_what_the_image_sets_itself_is_no_difference():
+    service("environment: {MODE: fast}")
+    write({"Dockerfile": DOCKERFILE + "ENV PATH=/x:${PATH}\nWORKDIR $HOME/app"})
+    built = RunConfig(env=["PATH=/x:/usr/bin"], working_dir="/home/me/app")
+    start = ContainerStart(built, plan().build, ProjectOptions())
+    assert [one.subject for one in start.differences(())] == ["MODE"]
+
+
+@pytest.mark.parametrize(
+    ("version", "line", "env", "is_offered"),
+    [
+        (sandbox, "environment: [SIZE]", "SIZE=large", False),
+        (sandbox, "environment: [SIZE]", "SIZE=large\nOTHER=1", True),
+        (container, "environment: [SIZE]", "SIZE=large", False),
+        (container, "environment: [SIZE]", "SIZE=large\nOTHER=1", True),
+        (container, "environment: [MODEL=$SIZE]", "SIZE=large", False),
+        (container, "environment: [MODEL]", "SIZE=large\nMODEL=w-$SIZE", False),
+        (container, "environment: [HUB=$HF_TOKEN]", "HF_TOKEN=hunter2", True),
+        (container, "command: python app.py ${SIZE:-tiny}", "SIZE=tiny", False),
+        (container, "command: python loads.py $SIZE", "SIZE=large", True),
+        (container, "command: python app.py $SIZE\n    env_file: .env", "SIZE=large", True),
+    ],
+)
+def test_an_env_file_is_offered_unless_compose_passes_all_of_it(version, line, env, is_offered):
+    service(line, env=env)
+    write({"loads.py": "import dotenv", ".env.prod": "SIZE=huge\nMORE=1"})
+    assert version().unused_env_file == (Path(".env") if is_offered else None)
+
+
+def test_the_sandbox_keeps_its_own_search_paths():
+    service("environment: ['PATH=/x:$PATH', PYTHONPATH, SIZE]", env="PYTHONPATH=/app\nSIZE=large")
+    assert sandbox().secrets == {"SIZE": "large"}
 
 
 def test_a_bad_env_file_is_refused_and_not_quoted():
