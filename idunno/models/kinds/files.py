@@ -131,6 +131,11 @@ def only_of_format(path: Path, *suffixes: str) -> Path | None:
     return only_file(path, lambda one: (true_suffix(one) if one == path else one.suffix.lower()) in suffixes)
 
 
+def unused_list_note(model: Path) -> str:
+    how = f"deploy its folder, or name it {model.stem}.{REQUIREMENTS}"
+    return f"{model.parent / REQUIREMENTS} is not used for a single file: {how}"
+
+
 def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: str = "") -> Found:
     """A single-file model. `path` is what the user deploys: that file, or its folder."""
     if path != model:
@@ -138,9 +143,7 @@ def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: s
     files, beside = files_beside(model), model.parent / REQUIREMENTS
     notes = []
     if beside.is_file() and all(file.name != REQUIREMENTS for file in files):
-        notes.append(
-            f"{beside} is not used for a single file: deploy its folder, or name it {model.stem}.{REQUIREMENTS}"
-        )
+        notes.append(unused_list_note(model))
     return Found(files, model.name, api, list(requirements), notes)
 
 

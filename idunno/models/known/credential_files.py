@@ -9,7 +9,7 @@ from typing import Final
 
 ENV_FILE: Final = re.compile(r"(.*/)?(\.(flask)?env([._-][^/]*)?|[^/]*\.env(\.local)?)")
 _EXAMPLE: Final = "(example|sample|template|dist)"
-ENV_TEMPLATE: Final = re.compile(rf"(.*/)?(\.env[^/]*[._-]{_EXAMPLE}|{_EXAMPLE}\.env)")
+ENV_TEMPLATE: Final = re.compile(rf"(.*/)?(\.env[^/]*[._-]{_EXAMPLE}(\.docker)?|{_EXAMPLE}\.env)")
 PRODUCTION_ENV_FILE: Final = re.compile(r".*\.env(\.prod\w*)?")
 CONFIGURATION: Final = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 TOOL_SETTINGS: Final = (".flaskenv", ".npmrc", ".yarnrc", ".yarnrc.yml", ".condarc", ".gitconfig", "pip.conf")

@@ -31,7 +31,11 @@ def carried_options(candidate: Candidate, options: ProjectOptions) -> ProjectOpt
 
 
 def carried_findings(candidate: Candidate, options: ProjectOptions) -> Iterator[Finding]:
-    """On the rest of the run line."""
+    """On the rest of the two lines."""
+    line = candidate.build_line
+    if line is not None and (unset := [name for name in line.unset if name not in options.build_args]):
+        text = f"its build takes {some_of(unset)}, without a default: if needed, add `--build-arg {unset[0]}=VALUE`"
+        yield Finding.plain(text, line.source)
     if (run := candidate.run_line) is None:
         return
     if not (_has_usable_command(run) or options.command or options.arguments):

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Final
 
 from idunno.planner.builds.own_build import OwnBuild
-from idunno.planner.instructions.choosing import build_line_for, has_published_image, run_line_for
+from idunno.planner.instructions.choosing import build_line_for, cpu_variant, has_published_image, run_line_for
 from idunno.planner.instructions.documents import is_image_of
 from idunno.planner.projects import apps, own_servers, scripts
 from idunno.planner.projects.commands import commands_of, file_of, steps_of
@@ -36,7 +36,9 @@ class Candidate:
         self._text = build.folder.text(build.dockerfile)
         self.run_line = None if build.service else run_line_for(build.folder, build.dockerfile)
         self.build_line = None
-        if build.service is None or self._hardware_of(build.service) == Hardware.OTHER:
+        if build.service is not None and (variant := cpu_variant(build.folder, build.service)):
+            self.build_line, self.run_line = variant
+        elif build.service is None or self._hardware_of(build.service) == Hardware.OTHER:
             self.build_line = build_line_for(build.folder, build.dockerfile, self.run_line)
 
     def __copy__(self) -> Candidate:
@@ -119,8 +121,8 @@ class Candidate:
             return True
         if not re.search(r"python|\.py\b", line) or re.search("corn|serve|streamlit|flask|port", line):
             return True
-        servers = [*apps.apps_in(self._folder, {}), *own_servers.servers_in(self._folder)]
-        return any(one.file in self.modules or posixpath.basename(one.file) in line.split() for one in servers)
+        files = [*entry_files(self._folder), *(one.file for one in own_servers.servers_in(self._folder))]
+        return any(file in self.modules or posixpath.basename(file) in line.split() for file in files)
 
     @property
     def only_lacks_command(self) -> bool:

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from idunno.models.known.credentials import is_credential
-from idunno.planner.instructions.documents import build_lines, docker_lines, is_image_of, is_prose
+from idunno.planner.instructions.documents import NO_INSTRUCTIONS, build_lines, docker_lines, is_image_of, is_prose
 from idunno.planner.instructions.lines import BuildLine, RunLine, is_literal
 from idunno.planner.projects.folder import Folder
 from idunno.planner.projects.services import all_services, is_for_other_uses
 from idunno.planner.starts.hardware import Hardware, hardware_in
-from idunno.planner.starts.recipes import Dockerfile
+from idunno.planner.starts.recipes import Dockerfile, Recipe
 
 _SHELLS = ("sh", "bash")
 
@@ -42,12 +42,15 @@ def build_line_for(folder: Folder, dockerfile: str, run: RunLine | None) -> Buil
     # Any other line shows a variant, or is for the project's developers.
     is_the_way = is_prose(line.source) and (run is None or _makes(line, run))
     is_whole = is_the_way or _hardware_of_build(line) == Hardware.CPU
-    arguments = {}
+    arguments, unset = {}, []
     for name, value in line.arguments.items():
         is_needed = name in parsed.declared and (is_whole or name not in parsed.defaults)
-        if is_needed and value != parsed.defaults.get(name) and is_literal(value) and not is_credential(name, value):
+        if is_needed and value != parsed.defaults.get(name) and _is_printable(name, value):
             arguments[name] = value
-    return replace(line, arguments=arguments, target=line.target if is_whole and parsed.stage(line.target) else "")
+        elif is_needed and name not in parsed.defaults:
+            unset.append(name)
+    target = line.target if is_whole and parsed.stage(line.target) else ""
+    return replace(line, arguments=arguments, target=target, unset=tuple(unset))
 
 
 def _makes(build: BuildLine, run: RunLine) -> bool:
@@ -59,15 +62,42 @@ def _hardware_of_build(line: BuildLine) -> Hardware:
     return hardware_in(line.target, *line.tags, *line.arguments.values(), *switched_on)
 
 
+def cpu_variant(folder: Folder, applied: Recipe) -> tuple[BuildLine, RunLine] | None:
+    """What a file such as compose.cpu.yaml, or a profile, changes in the service of plain `up`."""
+    same_build = [one for one in all_services(folder) if one.dockerfile == applied.dockerfile]
+    variants = [one for one in same_build if _is_for_cpus(one) and not is_for_other_uses(one)]
+    if not variants or _is_for_cpus(applied):
+        return None
+    variant = variants[0]
+    changed = dict(sorted(variant.build_arguments.items() - applied.build_arguments.items()))
+    public = {name: value for name, value in changed.items() if _is_printable(name, value)}
+    target = variant.build_target if variant.build_target != applied.build_target else ""
+    run = _as_run_line(variant.declared or variant)
+    if (variant.entrypoint, variant.command) == (applied.entrypoint, applied.command):
+        run = replace(run, entrypoint=(), arguments=())
+    return BuildLine(variant.source, variant.dockerfile, ".", (), target, public), run
+
+
+def _is_for_cpus(service: Recipe) -> bool:
+    return hardware_in(service.source, service.name, *service.profiles) == Hardware.CPU
+
+
+def _is_printable(name: str, value: str) -> bool:
+    return is_literal(value) and not is_credential(name, value)
+
+
 def _run_lines(folder: Folder) -> Iterator[RunLine]:
     """A service of Compose that only names an image says the same as a `docker run`."""
     yield from (line for line in docker_lines(folder) if isinstance(line, RunLine))
     for one in sorted(all_services(folder), key=lambda service: not service.is_started):
-        if one.image and not one.dockerfile and not is_for_other_uses(one):
-            volumes = tuple(one.volumes)
-            yield RunLine(
-                one.source, one.image, one.entrypoint, one.command, one.env, volumes, one.has_ports, one.has_gpu
-            )
+        if one.image and not (one.dockerfile or is_for_other_uses(one) or NO_INSTRUCTIONS.search(one.source)):
+            yield _as_run_line(one)
+
+
+def _as_run_line(service: Recipe) -> RunLine:
+    start = service.entrypoint, service.command
+    volumes = tuple(service.volumes)
+    return RunLine(service.source, service.image, *start, service.env, volumes, service.has_ports, service.has_gpu)
 
 
 def _is_for_users(line: RunLine) -> bool:

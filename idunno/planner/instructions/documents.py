@@ -22,7 +22,7 @@ _BY_AUTHORITY: Final = [
         r"(.*/)?(makefile|justfile|[^/]*\.sh)",
     )
 ]
-_NO_INSTRUCTIONS: Final = re.compile(r"(?i)change.?log|release.?notes|(^|/)(examples?|samples?|benchmarks?|blog)/")
+NO_INSTRUCTIONS: Final = re.compile(r"(?i)change.?log|release.?notes|(^|/)(examples?|samples?|benchmarks?|blog)/")
 _PACKAGE_NAME: Final = re.compile(r"""(?m)^\s*name *= *["']?([\w.-]+)""")
 _TITLE: Final = re.compile(r"(?m)^# (.+)")
 _ANY_PROJECT: Final = ("", "app", "api", "src", "web", "main", "server", "service", "backend", "docker", "model", "ml")
@@ -32,7 +32,7 @@ _ANY_PROJECT: Final = ("", "app", "api", "src", "web", "main", "server", "servic
 @per_folder
 def docker_lines(folder: Folder) -> list[BuildLine | RunLine]:
     """Those of the README come first, then those of the manual, and of scripts."""
-    names = [name for name in folder.files if not (TESTS.search(name) or _NO_INSTRUCTIONS.search(name))]
+    names = [name for name in folder.files if not (TESTS.search(name) or NO_INSTRUCTIONS.search(name))]
     names.sort(key=lambda name: name.count("/"))
     ordered = dict.fromkeys(name for pattern in _BY_AUTHORITY for name in filter(pattern.fullmatch, names))
     return [line for name in list(ordered)[:FILES_MAX] for line in lines_in(name, folder.text(name))]

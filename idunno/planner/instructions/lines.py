@@ -16,11 +16,12 @@ LINES_MAX: Final = 100
 UNKNOWN: Final = "$?"
 """Stands for a part that the reader of a README must fill in."""
 _COMMAND: Final = re.compile(r"\b(?:docker|podman) +(?:buildx +|container +|image +)?(run|build) +([^`]+)")
+_ENGINE_VARIABLE: Final = re.compile(r"\$\{?\w+\}?(?= +(run|build))")
 _DEFINITION: Final = re.compile(r"(?:export +)?(\w+) *[?:]?= *(\S+)( +#.*)?")
 _ARRAY: Final = re.compile(r"=\(\n([^()]{1,4000})\)")
 _OPTIONAL: Final = re.compile(r"(?<= )\[[^][]*\](?!\S)")
 _PLACEHOLDER: Final = re.compile(r"<[\w/][^<>]*>|\$\{\{[^{}]*\}\}|\$\([^()]*\)|(?<![$\w])\{[\w.-]+\}|\.\.\.")
-_EXAMPLE_VALUE: Final = re.compile(r"(?i)\$|path/to|(?<![a-z])your(?![a-z])")
+_EXAMPLE_VALUE: Final = re.compile(r"(?i)\$|path/to|host\.docker\.internal|(?<![a-z])your(?![a-z])")
 _END: Final = re.compile(r"[;&|]+|\d?>.*|#.*")
 _SWITCH: Final = re.compile(
     r"-[ditPq]+|--(rm|detach|interactive|tty|init|privileged|read-only|publish-all|replace|quiet|no-healthcheck"
@@ -50,6 +51,7 @@ class BuildLine:
     tags: Words
     target: str
     arguments: Mapping[str, str]
+    unset: Words = ()  # the arguments whose values it leaves to its user
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +87,7 @@ def lines_in(source: str, text: str) -> list[BuildLine | RunLine]:
 
 def _commands(text: str) -> Iterator[tuple[str, list[str]]]:
     """With the values of the variables that earlier lines define."""
-    if not _COMMAND.search(text):
+    if "docker" not in text and "podman" not in text:
         return
     text = re.sub(r"\\[ \t]*\n", " ", text)
     text = _ARRAY.sub(lambda array: array[1].replace("\n", " "), text)
@@ -96,6 +98,7 @@ def _commands(text: str) -> Iterator[tuple[str, list[str]]]:
         if definition := _DEFINITION.fullmatch(line):
             variables[definition[1]] = expanded("".join(words_of(definition[2])), variables)
         elif not line.startswith("#"):
+            line = _ENGINE_VARIABLE.sub(lambda engine: expanded(engine[0], variables), line)
             for command in filter(None, map(_COMMAND.search, re.split("&& (?=docker|podman)", line))):
                 yield command[1], list(_words(command[2], variables))
 

@@ -162,6 +162,8 @@ def _named_models(code: Code, only: Collection[str]) -> Iterator[Download]:
 def _is_remote(code: Code, call: Call, name: str) -> bool:
     if call.name == "nltk.download":
         return not any("nltk_data/" in file for file in code.files)
+    if re.fullmatch(r"cpu|cuda(:\d+)?|mps", name):  # a device that has reached the call by mistake
+        return False
     cache = f"models--{name.replace('/', '--')}/"
     if code.has(name, call.file) or any(cache in file for file in code.files):
         return False

@@ -16,7 +16,7 @@ from idunno.models import model_toml
 from idunno.models.findings import Finding, Gain, Kind, Refusal, Remedy
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.contents import head
-from idunno.models.kinds.files import model_file, toml_files
+from idunno.models.kinds.files import model_file, toml_files, unused_list_note
 from idunno.models.kinds.repositories import CONFIG, Choices
 from idunno.models.kinds.unknown import NoSingleModel
 from idunno.models.kinds.usage import EXPECT, is_model_file, used_files
@@ -63,7 +63,8 @@ def only_model(
     files |= {name: model_file(sources[name], name) for name in used_files(sources, models, set(sources))[1:]}
     sent = {file.path for file in files.values()}
     left_out = {name: "not part of the model" for name, path in folder.files.items() if path not in sent}
-    notes = [f"serving the model {models[0]}", *(note for note in found.notes if "for a single file" not in note)]
+    of_single_file = unused_list_note(root / models[0])  # discovery does read that list
+    notes = [f"serving the model {models[0]}", *(note for note in found.notes if note != of_single_file)]
     scripts = [name for name in left_out if name.endswith(".py")]
     findings = unserved_servers(folder)
     if scripts:
