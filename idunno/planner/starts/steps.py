@@ -25,6 +25,8 @@ DEPTH_MAX: Final = 120
 """Of branches and calls within each other; far from Python's limit on recursion."""
 CALLS_MAX: Final = 200
 """Of a script's functions."""
+NODES_MAX: Final = 10_000
+"""Of all commands that are followed. Assignments make no steps, and calls repeat them."""
 _PROBES: Final = (*TESTS, "command", "which", "type", "hash", "grep", "nvidia-smi")
 _SHELLS: Final = ("sh", "bash", "ash", "dash", "zsh", "source", ".")
 _WRAPPERS: Final = ("exec", "env", "nohup", "tini", "dumb-init", "--")
@@ -96,7 +98,7 @@ class Shell:
         self._state = _State(Scope(values, not has_env_file), dict(variables))
         self._inherited, self._read_script = set(values), read_script
         self._steps: list[Step] = []
-        self._scripts = self._calls = 0
+        self._scripts = self._calls = self._nodes = 0
 
     @property
     def exported(self) -> dict[str, tuple[str, str]]:
@@ -109,7 +111,8 @@ class Shell:
 
     def _run(self, place: _Place, node: Node, *conditions: bool | None) -> bool | None:
         """Returns whether it succeeds. A branch that does not run changes nothing."""
-        if place.depth > DEPTH_MAX or len(self._steps) > LINES_MAX:
+        self._nodes += 1
+        if place.depth > DEPTH_MAX or len(self._steps) > LINES_MAX or self._nodes > NODES_MAX:
             self._state.goes_on = None
             return None
         before = self._state

@@ -113,3 +113,10 @@ def test_any_script_is_read_to_its_end(words):
 @pytest.mark.parametrize("part", ["( ", "a && ", "! ", "if a; then ", '"$(', "A=$A$A;"])
 def test_long_scripts_are_bounded(part):
     assert runs(f"{part * 2000} b") == {}
+
+
+def test_commands_without_steps_count_towards_the_limit(monkeypatch):
+    script = f"echo a; f() {{ {'A=1; ' * 20} }}; {'f; ' * 10} echo b"
+    assert runs(script) == {"a": True, "b": True}
+    monkeypatch.setattr("idunno.planner.starts.steps.NODES_MAX", 100)
+    assert runs(script) == {"a": True}
