@@ -45,6 +45,8 @@ def _is_supplied(finding: Finding, config: ModelConfig) -> bool:
         return finding.subject in config.env or finding.subject in config.secrets
     if remedy.volumes:
         return all(is_within(path, config.volumes) for path in remedy.volumes)
+    if finding.kind == Kind.VOLUME and not remedy.container:  # one that is not advised may be set all the same
+        return is_within(finding.subject, config.volumes)
     if remedy.stop_timeout_s:
         return stop_timeout_s(config.stop_timeout, has_volume=bool(config.volumes)) >= remedy.stop_timeout_s
     if remedy.health_path:

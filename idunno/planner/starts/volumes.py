@@ -32,13 +32,13 @@ def unmounted(source: str, volume: str, workdir: str, files: Collection[str], *,
     has_downloads = in_container and bool(_DOWNLOAD_CACHE.search(target))
     is_kept = has_downloads or is_data(f"{target}/file")
     if is_read_only or has_code or "$" in volume.removeprefix(origin) or not is_kept:
-        return Finding(Kind.VOLUME, source, lost, subject=target)
+        return Finding(Kind.VOLUME, source, lost, subject=path)
     if path.startswith("/") and not in_container:
         text = f"{lost}: only a container can keep a path outside the project"
-        return Finding(Kind.VOLUME, source, text, Remedy(container=Gain.VOLUME_PATH), target)
+        return Finding(Kind.VOLUME, source, text, Remedy(container=Gain.VOLUME_PATH), path)
     text = f"{lost}: {how_to_keep('NAME', [path])}"
     # A worker has no internet to fill a cache.
-    return Finding(Kind.VOLUME, source, text, Remedy(volumes=volumes_for([path]), fetch=has_downloads), target)
+    return Finding(Kind.VOLUME, source, text, Remedy(volumes=volumes_for([path]), fetch=has_downloads), path)
 
 
 def _as_the_app_sees_it(origin: str, target: str, workdir: str, *, in_container: bool) -> str:

@@ -32,6 +32,13 @@ def test_only_a_volume_with_data_is_suggested(volume, in_sandbox, in_container):
         assert set(line.remedy.volumes) == {path} - {None}
 
 
+@pytest.mark.parametrize(("path", "remains"), [("weights", False), ("/app/weights", False), ("data", True)])
+def test_a_volume_that_is_set_without_advice_ends_its_warning(path, remains):
+    stored = unmounted("compose.yml", "./weights:/app/weights", "/app", FILES, in_container=True).public
+    assert not stored.remedy.volumes
+    assert bool(unsupplied([stored], ModelConfig(volumes=(path,)))) == remains
+
+
 def test_the_warning_has_the_name_and_ends_with_either_spelling():
     lines = [unmounted("Dockerfile", "/app/data", "/app", FILES, in_container=True)]
     assert "`idunno config rag --volume data`" in unsupplied(lines, ModelConfig(volumes=("other",)), "rag")[0].text
