@@ -40,7 +40,6 @@ from idunno.cli.common.running import agree, can_ask, connect, note, result, usa
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import WebUrls, web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
-from idunno.planner.projects.survey import surveying
 
 if TYPE_CHECKING:
     from idunno.cli.common.bar import Bar

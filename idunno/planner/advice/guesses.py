@@ -30,6 +30,7 @@ from idunno.planner.needs.packages import implied_packages, spacy_models
 from idunno.planner.needs.programs import programs_of
 from idunno.planner.needs.services import HTTPS, HUB_CLIENTS, api_keys, local_services_of_page, services_of
 from idunno.planner.projects.commands import file_of
+from idunno.planner.projects.folder import TESTS
 from idunno.planner.runs.options import ProjectOptions
 
 MODULES_MAX: Final = 150
@@ -40,6 +41,9 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
     """Raises OSError."""
     if build is not None:
         modules, directory = started_code(build)
+        if not modules and build.project.directory:  # the other folders are not in its image
+            inside = [name for name in build.project.folder.files if name.startswith(f"{build.project.directory}/")]
+            modules = [name for name in inside if name.endswith(".py") and not TESTS.search(name)]
         if len(modules or [name for name in build.project.folder.files if name.endswith(".py")]) > MODULES_MAX:
             return
         code = Code.in_folder(build.project.folder, modules, options.variables)

@@ -11,6 +11,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.planner.compose.values import Unreadable
+from idunno.planner.projects.apps import ASIDE
 from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.folder import Folder, joined, parents
 from idunno.planner.projects.services import all_services, is_compose_file, likeliest
@@ -32,7 +33,10 @@ def builder_of(folder: Folder, dockerfile: str, *, is_named: bool) -> Builder:
     recipes = recipes_in(folder)
     services = [one for one in recipes if one.dockerfile == dockerfile]
     optional = likeliest([one for one in all_services(folder) if one.dockerfile == dockerfile and not one.is_started])
-    if is_named:
+    if not is_named:  # an example that builds the project's usual Dockerfile shows a special setup
+        optional += [one for one in services if ASIDE.search(one.source)]
+        services = [one for one in services if one not in optional]
+    else:
         services = services or optional
     services = [one for one in services if one.compose and one.is_started] or services
     services = [one for one in services if one.has_ports] or services

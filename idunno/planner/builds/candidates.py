@@ -117,6 +117,8 @@ class Candidate:
         line = " ".join(self._lines)
         if line in ("bash", "/bin/bash", "sh") or (not line and _PLAIN_BASE.match(self._image.base)):
             return False
+        if not self.modules and self._names_no_app(line):
+            return False
         if self.recipe.has_ports or re.search(r"(?im)^\s*EXPOSE\s", self._text):
             return True
         if not re.search(r"python|\.py\b", line) or re.search("corn|serve|streamlit|flask|port", line):
@@ -157,6 +159,12 @@ class Candidate:
             return by_name
         switches = [value for value in stage.arguments.values() if value.isalpha()]  # as in DEVICE=cuda
         return hardware_in(stage.recipe.base, *switches)
+
+    def _names_no_app(self, line: str) -> bool:
+        """A Dockerfile that nobody runs may name a script that is gone, or mistype its app."""
+        if script := re.match(r"python[\d.]* (\w+\.py)", line):
+            return not self.is_documented and script[1] not in map(posixpath.basename, self._folder.files)
+        return bool(re.match(r"(uvi|guni)corn [\w.]+:\w+:", line))
 
     def _runs_tool(self) -> bool:
         if not self._lines:

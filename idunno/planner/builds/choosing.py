@@ -42,7 +42,9 @@ def own_build(path: Path, options: ProjectOptions) -> OwnBuild:
         paths = [os.path.join(options.path, one.build.dockerfile) for one in sorted(candidates, key=_rank)]
         offers = [replace(options, path=one).offer() for one in paths[:SHOWN_MAX]]
         raise Refusal.offering(f"{options.path} has {len(paths)} Dockerfiles: choose one", offers)
-    return candidates[0].build if candidates else OwnBuild(folder, warnings=tuple(warnings))
+    build = candidates[0].build if candidates else OwnBuild(folder)
+    # A service's plan names the other services itself.
+    return build if build.service else replace(build, warnings=(*build.warnings, *warnings))
 
 
 def server_builds(folder: Folder) -> list[Candidate]:

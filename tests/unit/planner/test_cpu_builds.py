@@ -35,3 +35,14 @@ def test_an_argument_that_is_left_to_the_user_is_named(tmp_path):
     planned = plan(tmp_path, {"build.sh": 'docker build --build-arg "MODEL=$1" .'})
     assert "--build-arg MODEL=" in str(planned.warnings)
     assert "MODEL" not in planned.hint
+
+
+def test_an_example_does_not_decide_how_the_project_runs(tmp_path):
+    example = "services: {api: {build: .., ports: ['80'], environment: {QUEUE: redis}}}"
+    assert "QUEUE" not in plan(tmp_path, {"examples/compose.yaml": example}).hint
+
+
+@pytest.mark.parametrize("command", ["python gone.py", "uvicorn app:main:app"])
+def test_a_dockerfile_that_cannot_start_is_not_offered(tmp_path, command):
+    files = {"app.py": "import flask\napp = flask.Flask('a')", "Dockerfile": f"{DOCKERFILE}CMD {command}"}
+    assert not idunno.plan_deploy("m", write_files(tmp_path, files)).hint
