@@ -16,6 +16,7 @@ from idunno.client.connection.base import REQUEST_S, Deadline
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.predictions import Prediction, Predictions, first_model
 from idunno.client.serving.signatures import stored_signature
+from idunno.features.config.client import config_of
 from idunno.models import options, parameters
 from idunno.models.batching import Mode
 from idunno.models.options import Options
@@ -123,6 +124,8 @@ async def make_plan(
     signature = await stored_signature(cluster, model, version, deadline)
     if signature is None:
         raise NotFound(f"version {version} of {model} has no signature: see `idunno models {model}`")
+    if timeout_s := (await config_of(cluster, model)).request_timeout:
+        signature = msgspec.structs.replace(signature, timeout_s=float(timeout_s))
     plan = Plan(model, version, signature, chosen, on_error == "column", per_partition, retry_s)
     plan.check_may_partition()
     plan.check_params()

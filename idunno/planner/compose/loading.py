@@ -106,6 +106,13 @@ class Loader:
         """The project of `-f FILE -f FILE`."""
         return self._project(files, self._variables)
 
+    def variables_at(self, directory: str) -> dict[str, Value]:
+        """The variables for interpolation in this folder."""
+        return self._with_env_file(directory, self._variables)
+
+    def variables_of(self, env_file: str, outer: Mapping[str, Value]) -> dict[str, Value]:
+        return variables_in(env_file, self._read(env_file), outer, {})
+
     def env_file_variables(self, service: Service) -> dict[str, Value]:
         """The variables in the `env_file` of a service that it has loaded."""
         found: dict[str, Value] = {}

@@ -63,6 +63,7 @@ class Service:
     depends_on: list[str]
     run_settings: Mapping[str, object]  # a bad one is only a warning
     has_gpu: bool
+    conflicts: tuple[str, ...] = ()  # the warnings about `--env-file`
 
 
 def service_of(name: str, definition: Definition, directory: str, variables: Mapping[str, Value]) -> Service:

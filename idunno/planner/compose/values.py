@@ -84,6 +84,14 @@ def reference(name: str) -> str:
     return f"${{{name}}}"
 
 
+def names_used_by(values: Iterable[Value]) -> set[str]:
+    names: set[str] = set()
+    for value in values:
+        written = re.findall(r"\$\{?(\w+)", value.written.replace("$$", ""))  # also one that repeats its default
+        names.update(written, value.names(*PRIVATE))
+    return names
+
+
 def concatenated(parts: list[Value]) -> Value:
     """Raises Unreadable."""
     if sum(len(part.text) for part in parts) > VALUE_CHARS_MAX:

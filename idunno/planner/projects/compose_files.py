@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from idunno.base.text import one_line
+from idunno.planner.compose.conflicts import env_file_conflicts
 from idunno.planner.compose.inputs import Inputs
 from idunno.planner.compose.loading import MAIN_FILES, OVERRIDE_FILES, Loader, Project
 from idunno.planner.compose.merging import Mount
@@ -79,6 +80,9 @@ def _load(folder: Folder, inputs: Inputs, directory: str = "", files: Sequence[s
                 for variable, value in loader.env_file_variables(service).items()
             }
             services[name] = replace(service, environment={**given, **service.environment})
+        if inputs.env_file:
+            conflicts = env_file_conflicts(folder.root, posixpath.dirname(project.files[0]), service, inputs)
+            services[name] = replace(services[name], conflicts=tuple(conflicts))
     return replace(project, services=services)
 
 

@@ -23,7 +23,7 @@ from idunno.base.text import some_of
 from idunno.models.hosted.variables import COMPOSE_BUILD, COMPOSE_COMMAND, READ_AT_START, expanded, is_settable
 from idunno.models.known.credentials import is_credential
 from idunno.planner.compose.services import CommandLine, Service, is_unset, values_in
-from idunno.planner.compose.values import PRIVATE, Origin, Use, Value, reference
+from idunno.planner.compose.values import PRIVATE, Origin, Use, Value, names_used_by, reference
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.shell import Words
@@ -31,6 +31,7 @@ from idunno.planner.starts.shell import Words
 PRIVATE_COMMAND: Final = ("/bin/sh", "-c", f'eval "exec ${{{COMPOSE_COMMAND}:?}}"')
 _REFERENCE: Final = re.compile(r"(\$\{\w+\})")
 _SHELL: Final = re.compile(r"(.*/)?(ba)?sh")
+_QUOTED: Final = re.compile(r"""\\.|"(?:\\.|[^"\\])*+"|'([^']*+)'""", re.DOTALL)
 
 
 def build_arguments(service: Service) -> dict[str, Value]:
@@ -81,15 +82,7 @@ def interpolated_names(recipe: Recipe, supplied: Collection[str]) -> set[str]:
         return set()
     used = [*values_in(service.definition), *service.environment.values(), *build_arguments(service).values()]
     missing = [value for name, value in service.environment.items() if name not in supplied]
-    return _names_in(used) - _names_in(missing)
-
-
-def _names_in(values: Iterable[Value]) -> set[str]:
-    names: set[str] = set()
-    for value in values:
-        written = re.findall(r"\$\{?(\w+)", value.written.replace("$$", ""))  # also one that repeats its default
-        names.update(written, value.names(*PRIVATE))
-    return names
+    return names_used_by(used) - names_used_by(missing)
 
 
 def container_command(
@@ -109,7 +102,7 @@ def container_command(
     deferred = [use.name for use in uses if use.origin is Origin.RUN_TIME]
     if words == shown:
         return _expanding(words, deferred), {}
-    return PRIVATE_COMMAND, {COMPOSE_COMMAND: _shell_line(words, () if _has_shell(words) else deferred)}
+    return PRIVATE_COMMAND, {COMPOSE_COMMAND: _shell_line(words, () if _expands_itself(words, deferred) else deferred)}
 
 
 def written_command(recipe: Recipe, shown: Words, root: Path, options: ProjectOptions) -> tuple[Words, dict[str, str]]:
@@ -171,7 +164,7 @@ def _unpassable(recipe: Recipe, name: str, options: ProjectOptions) -> InvalidAr
 
 def _expanding(words: Words, names: Collection[str]) -> Words:
     """A command in which the container replaces `${NAME}` for these names."""
-    if not names or _has_shell(words):
+    if not names or _expands_itself(words, names):
         return words
     return "/bin/sh", "-c", f"exec {_shell_line(words, names)}"
 
@@ -218,6 +211,15 @@ def _check_uses(recipe: Recipe, service: Service, uses: Collection[Use], root: P
 def _has_shell(words: Iterable[str]) -> bool:
     """Whether it is like `sh -c TEXT`, which expands variables itself."""
     return any(_SHELL.fullmatch(one) and re.fullmatch(r"-\w*c\w*", flag) for one, flag in pairwise(words))
+
+
+def _expands_itself(words: Words, names: Collection[str]) -> bool:
+    """Whether each `${NAME}` is in the text of `sh -c`, and outside its single quotes."""
+    for at in range(2, len(words)):
+        if _has_shell(words[at - 2 : at]):
+            literal = " ".join([*words[:at], *_QUOTED.findall(words[at]), *words[at + 1 :]])
+            return not any(reference(name) in literal for name in names)
+    return False
 
 
 def _shell_line(words: Words, names: Collection[str]) -> str:

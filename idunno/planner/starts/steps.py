@@ -99,6 +99,7 @@ class Shell:
         self._inherited, self._read_script = set(values), read_script
         self._steps: list[Step] = []
         self._scripts = self._calls = self._nodes = 0
+        self._is_truncated = False
 
     @property
     def exported(self) -> dict[str, tuple[str, str]]:
@@ -107,13 +108,15 @@ class Shell:
 
     def steps(self, source: str, words: Words) -> list[Step]:
         self._command(_Place(source), words)
+        if self._is_truncated:  # the unread part may have the real start
+            return [replace(step, runs=all_of([step.runs, None])) for step in self._steps]
         return self._steps
 
     def _run(self, place: _Place, node: Node, *conditions: bool | None) -> bool | None:
         """Returns whether it succeeds. A branch that does not run changes nothing."""
         self._nodes += 1
         if place.depth > DEPTH_MAX or len(self._steps) > LINES_MAX or self._nodes > NODES_MAX:
-            self._state.goes_on = None
+            self._state.goes_on, self._is_truncated = None, True
             return None
         before = self._state
         inner = replace(place, depth=place.depth + 1).under(*conditions, before.goes_on, before.stays)
@@ -171,6 +174,7 @@ class Shell:
 
     def _simple(self, place: _Place, written: Words) -> bool | None:
         state, words = self._state, _unquoted(written, place.arguments)
+        self._is_truncated |= len(words) >= LINES_MAX or any(len(one) > LINE_LENGTH_MAX for one in written)
         if written[0] in TESTS or written in (("true",), ("false",)):
             return state.scope.test(written)
         if state.guessed.intersection(re.findall(r"\$\{?(\w+)", " ".join(words))):
@@ -190,6 +194,7 @@ class Shell:
 
     def _call(self, place: _Place, name: str, words: Words, values: Sequence[str | None] | None) -> bool | None:
         self._calls += 1
+        self._is_truncated |= self._calls > CALLS_MAX
         if name in place.functions or self._calls > CALLS_MAX:
             self._steps.append(Step(place.source, (name, *words), self._state.directory, place.runs))
             return None
@@ -249,7 +254,9 @@ class Shell:
 
     def _program(self, place: _Place, words: Words, own: Mapping[str, str]) -> None:
         state, is_sourced = self._state, words[0] in ("source", ".")
-        script = self._script(place.source, words) if self._scripts < SCRIPTS_MAX else None
+        script = self._script(place.source, words)
+        if script is not None and self._scripts >= SCRIPTS_MAX:
+            script, self._is_truncated = None, True
         if script is None:
             self._steps.append(Step(place.source, words, state.directory, place.runs))
             if is_sourced and not words[-1].endswith("activate"):

@@ -8,7 +8,7 @@ from typing import Final
 from idunno.base.text import one_line, some_of
 from idunno.models.findings import Finding, Kind
 from idunno.planner.compose.services import RUN_SETTINGS, Service, node_at, values_in
-from idunno.planner.compose.values import Origin
+from idunno.planner.compose.values import Origin, reference
 from idunno.planner.starts.private_values import withheld_arguments
 from idunno.planner.starts.recipes import Recipe
 
@@ -28,7 +28,7 @@ HARMLESS: Final = {
 
 
 def of_service(recipe: Recipe, supplied: Collection[str]) -> Iterator[Finding]:
-    """At most one finding each for its keys, the other services and its unset variables.
+    """At most one finding each for its keys, the other services and each fault of its variables.
     `supplied`: the names of the version's variables and build arguments."""
     if (service := recipe.compose) is None:
         return
@@ -41,6 +41,10 @@ def of_service(recipe: Recipe, supplied: Collection[str]) -> Iterator[Finding]:
     if unset := _unset(service, supplied):
         how = "if the app needs one, add `--env` or `--secret`, or write it into .env"
         yield _finding(Kind.OTHER, recipe, f"there is no value for {some_of(unset, NAMES_MAX)}: {how}")
+    yield from (_finding(Kind.OTHER, recipe, text) for text in service.conflicts)
+    if names := _built_from_themselves(service):
+        text = f"the secret or setting {some_of(names, NAMES_MAX)} lacks what `environment` adds to it"
+        yield _finding(Kind.OTHER, recipe, f"{text}: give it the whole value")
 
 
 def of_build(recipe: Recipe, given: Collection[str]) -> Iterator[Finding]:
@@ -65,6 +69,15 @@ def _keys(service: Service) -> Iterator[str]:
         yield "its tmpfs volume"
     if service.command.is_cut or service.entrypoint.is_cut:
         yield "the part of its command after a shell operator, which Compose also drops"
+
+
+def _built_from_themselves(service: Service) -> list[str]:
+    """The entries like `A: x-$A`, where only the running app has A."""
+    return [
+        name
+        for name, value in service.environment.items()
+        if name in value.names(Origin.RUN_TIME) and value.text != reference(name)
+    ]
 
 
 def _unset(service: Service, supplied: Collection[str]) -> list[str]:

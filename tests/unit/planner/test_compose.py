@@ -324,3 +324,33 @@ def test_an_unbounded_or_invalid_project_is_unreadable(text, env):
     Path("link.yml").symlink_to("../outside.yml")
     with pytest.raises(Unreadable):
         Loader(Path(), {}).default_project("", ["compose.yaml"])
+
+
+@pytest.mark.parametrize("version", [container, sandbox])
+@pytest.mark.parametrize(
+    ("line", "env", "given", "warns"),
+    [
+        ("environment: [SIZE]", "S=enormous\nSIZE=w-$S", {"env_file": Path(".env")}, True),
+        ("environment: [SIZE]", "S=enormous\nSIZE=w-${S}", {"env_file": Path(".env")}, False),
+        ("environment: {SIZE: a}", "SIZE=enormous", {"env_file": Path(".env")}, True),
+        ("environment: {SIZE: a}", "SIZE=enormous", {"env_file": Path(".env"), "env": {"SIZE": "a"}}, False),
+        ("environment: [M=$SIZE]\n    env_file: a.env", "SIZE=small", {"env_file": Path("a.env")}, True),
+        ("environment: [M=$SIZE]\n    env_file: a.env", "SIZE=enormous", {"env_file": Path("a.env")}, False),
+        ("environment: [M=$SIZE]", "SIZE=small", {"env_file": Path("a.env")}, False),
+        ("environment: [SIZE=w-$SIZE]", "", {"access": Access(("SIZE",))}, True),
+        ("environment: [SIZE=$SIZE]", "", {"access": Access(("SIZE",))}, False),
+    ],
+)
+def test_a_value_that_differs_from_that_of_compose_is_named(version, line, env, given, warns):
+    service(line, env=env)
+    write({"a.env": f"SIZE={PRIVATE}"})
+    text = " ".join(one.text for one in version(**given).findings if one.kind == Kind.OTHER)
+    assert ("SIZE" in text) == warns
+    assert PRIVATE not in text
+
+
+@pytest.mark.parametrize("rest", ["\"printf %s '$M'\"", "'printf %s \"$M\"'", "'printf %s \"$$0\"' $M"])
+@pytest.mark.parametrize("private", ["", "$SIZE"])
+def test_a_setting_reaches_any_place_in_a_shell_command(rest, private):
+    service(f"command: sh -c {rest} {private}", env="SIZE=large")
+    assert output_of(container(config=ModelConfig(env={"M": "a b"})), M="a b") == "a b"

@@ -5,6 +5,7 @@ import asyncio
 import itertools
 import json
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import numpy as np
@@ -20,6 +21,7 @@ from idunno.formats import forms
 from idunno.formats.values import concatenate
 from idunno.gateway.channels.channel import _split_output
 from idunno.models.batching import Reason
+from idunno.models.hosted.config import ModelConfig
 from idunno.models.options import NO_OPTIONS
 from idunno.models.signature import JSON, TEXT, Signature, TensorSpec
 from idunno.runner.encoders.tensors import encode_output
@@ -242,3 +244,13 @@ async def test_overload_and_lost_nodes_are_retried_until_the_deadline():
     with pytest.raises(Exhausted, match="full"):
         await requests.send(Busy(itertools.repeat(Exhausted("full"))), plan(), b"", "json", False)
     assert asyncio.get_running_loop().time() - began_s == pytest.approx(60, abs=1)
+
+
+@pytest.mark.parametrize(("setting", "expected"), [(0, 7), (200, 200)])
+def test_the_request_timeout_of_the_settings_wins(setting, expected, monkeypatch):
+    monkeypatch.setattr(requests, "first_model", AsyncMock(return_value=(model("m"), None)))
+    monkeypatch.setattr(requests, "stored_signature", AsyncMock(return_value=signature(timeout_s=7)))
+    monkeypatch.setattr(requests, "config_of", AsyncMock(return_value=ModelConfig(request_timeout=setting)))
+    cluster = SimpleNamespace(_deadline=lambda: None)
+    made = asyncio.run(requests.make_plan(cluster, "m", 1, NO_OPTIONS, "fail", False, 300))
+    assert made.signature.timeout_s == expected

@@ -119,4 +119,4 @@ def test_commands_without_steps_count_towards_the_limit(monkeypatch):
     script = f"echo a; f() {{ {'A=1; ' * 20} }}; {'f; ' * 10} echo b"
     assert runs(script) == {"a": True, "b": True}
     monkeypatch.setattr("idunno.planner.starts.steps.NODES_MAX", 100)
-    assert runs(script) == {"a": True}
+    assert runs(script) == {"a": None}
