@@ -253,7 +253,10 @@ def deploy(name: str, path: str, **options: Unpack[DeployOptions]) -> None:
         but={"name", "path", "arguments", "dry_run", "verbose", "reset_options", *ProjectFlags.__annotations__}
     )
     if options["dry_run"]:
-        _show_plan(_request(name, path, options))
+        from idunno.planner.projects.survey import surveying  # it would slow other commands
+
+        with surveying():
+            _show_plan(_request(name, path, options))
         return
     if not (options["yes"] or options["keep_owner"]):
         owners.ask_before_taking(name)
@@ -517,7 +520,6 @@ async def _read_settings(
     return replace(request, project=project), has_container, earlier, kept_note
 
 
-@surveying()
 def _show_plan(request: DeployRequest) -> None:
     from idunno.cli.common.plan_report import report_lines
     from idunno.client.deploy.dry_run import dry_run
