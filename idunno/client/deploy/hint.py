@@ -182,8 +182,9 @@ class Hint:
         given, whole = self._options, command.options
         has_release = any(one.remedy.command for one in command.attempt.findings)
         is_carried = command.attempt.candidate is not None and whole.container_flags() != given.container_flags()
+        has_variables = any(one.kind == Kind.VARIABLE for one in command.attempt.guesses)
         additions = {
-            "it is built and started as its owner says": is_carried,
+            "it is built and started as its owner says": is_carried or has_variables,
             "`--fetch` stores its downloads": whole.fetch != given.fetch,
             "`--fetch-only` takes just its default": whole.fetch_only != given.fetch_only,
             "`--command` runs its release step at every start": has_release,

@@ -26,7 +26,7 @@ from idunno.planner.starts.volumes import unmounted
 
 _NEEDS_SHELL: Final = re.compile(r"[$`|&;<>*?~#\n]|^\s*(\w+=|\(|exec\s)")
 _KEEPS_SESSIONS: Final = ("streamlit", "gradio")
-_IMPORTS_GRADIO: Final = re.compile(r"(?m)^\s*(import ([\w. ]+, *)*|from )gradio\b")
+_IMPORTS_GRADIO: Final = re.compile(r"(?m)^[ \t]*(import ([\w., ]+, *)?|from )gradio\b")
 _STARTS_STREAMLIT: Final = re.compile(r"\bstreamlit run\b")
 
 

@@ -61,7 +61,8 @@ def is_image_of(folder: Folder, dockerfile: str, image: str) -> bool:
     if tagged:
         return dockerfile in tagged
     repository = re.sub(r"^[^/]*\.[^/]*/|[:@][^/]*$", "", image)
-    return any(name in _plain(repository) for name in _own_names(folder, dockerfile))
+    from_each_word = [_plain(repository[word.start() :]) for word in re.finditer(r"[A-Za-z0-9]+", repository)]
+    return any(rest.startswith(name) for name in _own_names(folder, dockerfile) for rest in from_each_word)
 
 
 @per_folder

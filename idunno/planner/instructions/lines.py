@@ -17,12 +17,18 @@ UNKNOWN: Final = "$?"
 """Stands for a part that the reader of a README must fill in."""
 _COMMAND: Final = re.compile(r"\b(?:docker|podman) +(?:buildx +|container +|image +)?(run|build) +([^`]+)")
 _ENGINE_VARIABLE: Final = re.compile(r"\$\{?\w+\}?(?= +(run|build))")
+_MARKUP: Final = re.compile(r"(?m)\r|^ *> |</(code|pre)>")
+_CONTINUATION: Final = re.compile(r"(\\( +#.*)?| [`^])[ \t]*\n")  # also of PowerShell and cmd
+_NEXT_COMMAND: Final = re.compile(r"(?:&&|[;`])\s*(?=(?:sudo +)?(?:docker|podman))")
 _DEFINITION: Final = re.compile(r"(?:export +)?(\w+) *[?:]?= *(\S+)( +#.*)?")
 _ARRAY: Final = re.compile(r"=\(\n([^()]{1,4000})\)")
-_OPTIONAL: Final = re.compile(r"(?<= )\[[^][]*\](?!\S)")
+_QUOTED: Final = r"""(?P<quoted>'[^']*'|"[^"]*")"""
+_OPTIONAL: Final = re.compile(rf"{_QUOTED}|(?<= )\[[^][]*\](?!\S)")
 _PLACEHOLDER: Final = re.compile(r"<[\w/][^<>]*>|\$\{\{[^{}]*\}\}|\$\([^()]*\)|(?<![$\w])\{[\w.-]+\}|\.\.\.")
-_EXAMPLE_VALUE: Final = re.compile(r"(?i)\$|path/to|host\.docker\.internal|(?<![a-z])your(?![a-z])")
-_END: Final = re.compile(r"[;&|]+|\d?>.*|#.*")
+_EXAMPLE_VALUE: Final = re.compile(
+    r"(?i)\$|path/to|\bexample\.(com|org)|host\.docker\.internal|(?<![a-z])your(?![a-z])"
+)
+_END: Final = re.compile(rf"{_QUOTED}|(;|\s([&|#]|\d?>)).*")
 _SWITCH: Final = re.compile(
     r"-[ditPq]+|--(rm|detach|interactive|tty|init|privileged|read-only|publish-all|replace|quiet|no-healthcheck"
     r"|oom-kill-disable|load|push|no-cache|force-rm|squash|compress|layers)"
@@ -89,7 +95,7 @@ def _commands(text: str) -> Iterator[tuple[str, list[str]]]:
     """With the values of the variables that earlier lines define."""
     if "docker" not in text and "podman" not in text:
         return
-    text = re.sub(r"\\[ \t]*\n", " ", text)
+    text = _CONTINUATION.sub(" ", _MARKUP.sub("", text))
     text = _ARRAY.sub(lambda array: array[1].replace("\n", " "), text)
     variables: dict[str, str] = {}
     for line in text.splitlines():
@@ -99,15 +105,13 @@ def _commands(text: str) -> Iterator[tuple[str, list[str]]]:
             variables[definition[1]] = expanded("".join(words_of(definition[2])), variables)
         elif not line.startswith("#"):
             line = _ENGINE_VARIABLE.sub(lambda engine: expanded(engine[0], variables), line)
-            for command in filter(None, map(_COMMAND.search, re.split("&& (?=docker|podman)", line))):
+            for command in filter(None, map(_COMMAND.search, _NEXT_COMMAND.split(line))):
                 yield command[1], list(_words(command[2], variables))
 
 
 def _words(text: str, variables: Mapping[str, str]) -> Iterator[str]:
-    text = _PLACEHOLDER.sub(UNKNOWN, _OPTIONAL.sub("", f" {text}"))
-    for word in words_of(text):
-        if _END.fullmatch(word):
-            return
+    text = _PLACEHOLDER.sub(UNKNOWN, _OPTIONAL.sub(r"\g<quoted>", f" {text}"))
+    for word in words_of(_END.sub(r"\g<quoted>", text)):
         yield expanded(word, variables)
 
 
@@ -117,7 +121,7 @@ def _parsed(words: Sequence[str], *, is_run: bool) -> tuple[defaultdict[str, lis
     while rest and not (is_run and others):
         word = rest.pop(0)
         if is_run:
-            word = re.sub(r"^-[dit]+(?=[pve]$)", "-", word)  # as in `-dp 80:80`
+            word = re.sub(r"^-[dit]+(?=[pveP])", "-", word)  # as in `-dp 80:80`
         name, has_value, value = word.partition("=")
         is_switch = {"-t": is_run, "--pull": not is_run}.get(name, _SWITCH.fullmatch(name))
         if not word.startswith("-"):
