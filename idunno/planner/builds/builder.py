@@ -35,7 +35,7 @@ def builder_of(folder: Folder, dockerfile: str, *, is_named: bool) -> Builder:
     optional = likeliest([one for one in all_services(folder) if one.dockerfile == dockerfile and not one.is_started])
     if not is_named:  # an example that builds the project's usual Dockerfile shows a special setup
         optional += [one for one in services if ASIDE.search(one.source)]
-        services = [one for one in services if one not in optional]
+        services = [one for one in services if not ASIDE.search(one.source)]
     else:
         services = services or optional
     services = [one for one in services if one.compose and one.is_started] or services

@@ -115,6 +115,12 @@ def _words(text: str, variables: Mapping[str, str]) -> Iterator[str]:
         yield expanded(word, variables)
 
 
+def _without_optional(part: re.Match[str]) -> str:
+    """Brackets mark what may be omitted, but after an option they stand for its value."""
+    is_value = re.search(r" --[\w-]+ $", part.string[: part.start()]) and not part[0].startswith("[-")
+    return UNKNOWN if is_value else ""
+
+
 def _parsed(words: Sequence[str], *, is_run: bool) -> tuple[defaultdict[str, list[str]], list[str]]:
     """The values of each option, and the other words. The options of a run end at its image."""
     options, others, rest = defaultdict[str, list[str]](list), list[str](), list(words)

@@ -46,3 +46,9 @@ def test_an_example_does_not_decide_how_the_project_runs(tmp_path):
 def test_a_dockerfile_that_cannot_start_is_not_offered(tmp_path, command):
     files = {"app.py": "import flask\napp = flask.Flask('a')", "Dockerfile": f"{DOCKERFILE}CMD {command}"}
     assert not idunno.plan_deploy("m", write_files(tmp_path, files)).hint
+
+
+def test_a_value_in_brackets_is_left_to_the_user(tmp_path):
+    planned = plan(tmp_path, {"README.md": "docker build -t m .\ndocker run -p 80:80 m --model [MODEL]"})
+    assert "--model" not in planned.hint
+    assert any(text.startswith("README.md") for text in planned.warnings)
