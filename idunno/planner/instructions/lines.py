@@ -110,7 +110,7 @@ def _commands(text: str) -> Iterator[tuple[str, list[str]]]:
 
 
 def _words(text: str, variables: Mapping[str, str]) -> Iterator[str]:
-    text = _PLACEHOLDER.sub(UNKNOWN, _OPTIONAL.sub(r"\g<quoted>", f" {text}"))
+    text = _PLACEHOLDER.sub(UNKNOWN, _OPTIONAL.sub(_without_optional, f" {text}"))
     for word in words_of(_END.sub(r"\g<quoted>", text)):
         yield expanded(word, variables)
 
@@ -118,7 +118,7 @@ def _words(text: str, variables: Mapping[str, str]) -> Iterator[str]:
 def _without_optional(part: re.Match[str]) -> str:
     """Brackets mark what may be omitted, but after an option they stand for its value."""
     is_value = re.search(r" --[\w-]+ $", part.string[: part.start()]) and not part[0].startswith("[-")
-    return UNKNOWN if is_value else ""
+    return part["quoted"] or (UNKNOWN if is_value else "")
 
 
 def _parsed(words: Sequence[str], *, is_run: bool) -> tuple[defaultdict[str, list[str]], list[str]]:
