@@ -172,3 +172,16 @@ def offered_commands(offers: Sequence[Offer]) -> str:
 
 def offers_in(findings: Iterable[Finding]) -> list[Offer]:
     return [offer for finding in findings for offer in finding.offers]
+
+
+def as_json(findings: Iterable[Finding]) -> tuple[str, ...]:
+    """For a public record, whose types must not depend on these."""
+    return tuple(msgspec.json.encode(finding).decode() for finding in findings)
+
+
+def from_json(texts: Iterable[str]) -> list[Finding]:
+    """A model's process may have written anything. Its sentences are then shown as they are."""
+    try:
+        return [msgspec.json.decode(text, type=Finding) for text in texts]
+    except msgspec.DecodeError:
+        return []

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from idunno.base.errors import DecodeError
 from idunno.base.structs import AsDataclass
 from idunno.models.batching import BatchPolicy, Reason, from_stored, to_stored
-from idunno.models.findings import Finding
 from idunno.models.timeouts import CALL_S, TimeoutSettings
 
 SIGNATURES: Final = ".idunno/contracts/"
@@ -200,7 +199,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     path_words: tuple[str, ...] = ()  # of the paths in a web app's sources; its routes are named by them
     answers_synthetic: bool = False  # its code has answered a synthetic row at its first load
     port: int = 0  # on which its container has answered at its first load
-    findings: tuple[Finding, ...] = ()  # the data of those warnings and differences that a setting may end
+    findings: tuple[str, ...] = ()  # internal: as JSON, the warnings and differences that a setting may end
 
     @property
     def has_container(self) -> bool:

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
-from idunno.models.findings import Gain
+from idunno.models.findings import Gain, as_json
 from idunno.models.hosted.execution import ModelPart
 from idunno.models.hosted.link_advice import Advice
 from idunno.models.hosted.web import WEB
@@ -106,7 +106,7 @@ def load_model(
             raise
         raise ModelFailed("; ".join([str(error), *causes])) from error.__cause__
     different = releases.finish(may_load_later=runtime == WEB)
-    findings = (*signature.findings, *start.findings)
+    findings = (*signature.findings, *as_json(start.findings))
     warnings = (*signature.warnings, *relaxed.changes(path))
     signature = replace(signature, differences=(*other_pythons, *start.differences), findings=findings)
     return BatchedModel(model, replace(signature, mismatches=different, warnings=warnings))

@@ -34,6 +34,7 @@ from idunno.features.refusals.client import command_advice, sandbox_warnings
 from idunno.features.replicas.client import HOW_TO_REPLICATE
 from idunno.models.batching import Mode
 from idunno.models.fetched import listing
+from idunno.models.findings import from_json
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.containers import Container
 from idunno.models.hosted.needs import CPU, Needs
@@ -124,7 +125,7 @@ def _without_supplied(found: ModelSignature, config: ModelConfig) -> ModelSignat
     """Without the differences and warnings that these settings have ended."""
 
     def remaining(lines: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple(map(str, unsupplied(stored_findings(lines, found.findings), config, found.model)))
+        return tuple(map(str, unsupplied(stored_findings(lines, from_json(found.findings)), config, found.model)))
 
     return msgspec.structs.replace(found, differences=remaining(found.differences), warnings=remaining(found.warnings))
 

@@ -42,8 +42,8 @@ def of_service(recipe: Recipe, supplied: Collection[str]) -> Iterator[Finding]:
         how = "if the app needs one, add `--env` or `--secret`, or write it into .env"
         yield _finding(Kind.OTHER, recipe, f"there is no value for {some_of(unset, NAMES_MAX)}: {how}")
     yield from (_finding(Kind.OTHER, recipe, text) for text in service.conflicts)
-    if names := _built_from_themselves(service):
-        text = f"the secret or setting {some_of(names, NAMES_MAX)} lacks what `environment` adds to it"
+    if partial := _built_from_themselves(service):
+        text = f"the secret or setting {some_of(partial, NAMES_MAX)} lacks what `environment` adds to it"
         yield _finding(Kind.OTHER, recipe, f"{text}: give it the whole value")
 
 

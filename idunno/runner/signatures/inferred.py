@@ -25,7 +25,7 @@ from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.batching import Mode, Reason
-from idunno.models.findings import Finding, Kind, Remedy
+from idunno.models.findings import Finding, Kind, Remedy, as_json
 from idunno.models.hosted.changed_files import has_sources, how_to_keep, path_to_keep, volumes_for
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Setup
@@ -93,7 +93,7 @@ def _with_databases(signature: Signature, folder: Path) -> Signature:
     ]
     remedy = Remedy(volumes=tuple(map(masked, volumes_for(paths))))
     finding = Finding(Kind.DATABASE, "", masked(f"{warning}: {how_to_keep('NAME', paths)}"), remedy)
-    return replace(signature, warnings=(*signature.warnings, str(finding)), findings=(finding,))
+    return replace(signature, warnings=(*signature.warnings, str(finding)), findings=as_json([finding]))
 
 
 def _is_kept(path: Path) -> bool:

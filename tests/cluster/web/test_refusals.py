@@ -57,6 +57,7 @@ def test_refusals_and_changed_files_reach_the_commands(tmp_path):
         assert warnings("deploy", "a", tmp_path) == {"tesseract", "upload.pdf"}
         commands = [line for line in printed[-1].splitlines() if line.startswith("  idunno ")]
         assert "--container" in str(commands)
+        assert "--volume" in str(commands)
         assert "--network" not in str(commands)
 
         cluster.command("undeploy", "a")

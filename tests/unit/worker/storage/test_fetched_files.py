@@ -14,6 +14,7 @@ from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.fetched.record import PROJECT, archive_path
+from idunno.models.findings import Finding, Kind
 from idunno.planner.runs.supplied import unfetched
 from idunno.worker.core.process_spec import Fetched, ProcessSpec
 from idunno.worker.environments import fetched_store
@@ -135,5 +136,5 @@ def test_a_version_with_fetched_files_takes_no_spare():
 
 
 def test_a_fetched_file_is_not_reported_as_missing():
-    warnings = [f"the app names {name}, which is not in app: put it there" for name in ("./w/a.pt", "b.pt")]
+    warnings = [Finding(Kind.MISSING_FILE, "", "it is missing", subject=name) for name in ("./w/a.pt", "b.pt")]
     assert unfetched(warnings, [f"{PROJECT}/w/a.pt", f"{PROJECT}/ab.pt"]) == warnings[1:]
