@@ -82,6 +82,8 @@ class DeployOptions(ProjectFlags):
     weight: float
     require: tuple[str, ...]
     device: str | None
+    gpus: int | None
+    gpu_memory: str | None
     api: str
     task: str | None
     quantize: str | None
@@ -100,7 +102,8 @@ class DeployOptions(ProjectFlags):
 _HEADINGS: Final = {
     **PROJECT_HEADINGS,
     "Model": ("--api", "--task", "--quantize", "--option"),
-    "Workers": ("--workers", "--min-workers", "--max-workers", "--batch-size", "--weight", "--require", "--device"),
+    "Workers": ("--workers", "--min-workers", "--max-workers", "--batch-size", "--weight", "--require"),
+    "GPUs": ("--device", "--gpus", "--gpu-memory"),
     "Rollout and checks": (
         "--canary",
         "--shadow",
@@ -164,6 +167,18 @@ def _after_separator(ctx: click.Context, param: click.Parameter, given: tuple[st
     "--device",
     type=click.Choice(["cpu", "gpu"]),
     help="What it runs on. A GPU is experimental, and only for admins. [default: model.toml, or as before]",
+)
+@click.option(
+    "--gpus",
+    type=Count(min=1),
+    metavar="N",
+    help="Reserve N cards of one machine for each replica of a container. [default: 1]",
+)
+@click.option(
+    "--gpu-memory",
+    type=TEXT,
+    metavar="SIZE",
+    help="Reserve only this much of a card, such as 8GB, so that containers share it. Nothing enforces it.",
 )
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 @click.option("--task", type=TEXT, metavar="TASK", help="What a Hugging Face model does, if its files do not say.")
@@ -305,6 +320,7 @@ def _request(name: str, path: str, options: DeployOptions, *, must_answer: bool 
     from idunno.models.hosted.replication import WorkerCounts
     from idunno.models.kinds.repositories import Choices
 
+    labels, device = _labels(options["require"]), options["device"] or ""
     return DeployRequest(
         name,
         path,
@@ -313,7 +329,7 @@ def _request(name: str, path: str, options: DeployOptions, *, must_answer: bool 
         project=replace(project_of(options), arguments=options["arguments"], reset=options["reset_options"]),
         secrets=options["secrets"],
         ports=options["network"],
-        needs=StatedNeeds.of(_labels(options["require"]), options["device"] or ""),
+        needs=StatedNeeds.of(labels, device, gpus=options["gpus"] or 0, gpu_memory=options["gpu_memory"] or 0),
         counts=WorkerCounts(options["workers"] or 0, options["workers_min"] or 0, options["workers_max"] or 0),
         batch_size=options["batch_size"] or 0,
         weight=options["weight"],

@@ -78,6 +78,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
     require: list[str] | None = None
     device: str = ""
     """These two default to the model.toml. Without a path, they default to what is deployed."""
+    gpus: _Count = 0
+    gpu_memory: str | int = ""
     web: str = ""
     route: str = ""
     requirements: str = ""
@@ -139,7 +141,7 @@ class ModelEntry(msgspec.Struct, frozen=True):
 
     @property
     def needs(self) -> StatedNeeds:
-        return StatedNeeds.of(self.require, self.device)
+        return StatedNeeds.of(self.require, self.device, gpus=self.gpus, gpu_memory=self.gpu_memory)
 
     def __post_init__(self) -> None:
         """msgspec reports a ValueError as it does a wrong type."""
@@ -147,7 +149,7 @@ class ModelEntry(msgspec.Struct, frozen=True):
             raise ValueError("with a task, quantize, options, canary or strict, it also needs its path")
         if not self.path and (self.access or self.project(Path()) != ProjectOptions()):
             raise ValueError("its app, packages, variables, secrets and network belong to a version: give its path too")
-        StatedNeeds.of(self.require, self.device)
+        self.needs.checked()
         if self.rule:
             rules.parse(self.rule)
             if not self.canary:

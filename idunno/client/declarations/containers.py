@@ -48,7 +48,9 @@ async def compare_container(
         is_serving = is_same_start and await _has_files(client, stored, plan)
     if not is_serving:  # so that `apply` fails before its first change
         needs = stated_needs(plan, request).before(machines.NOTHING)
-        await machines.container_architecture(client, request.model, needs)
+        await machines.container_architecture(
+            client, request.model, needs, request.counts, is_trial=request.rollout.is_trial
+        )
     return await in_thread(version_fingerprint, plan, of_image), is_serving, secrets
 
 

@@ -31,6 +31,7 @@ from idunno.features.config.client import config_of
 from idunno.features.replicas import client as replicas
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.replication import is_one_process
+from idunno.models.hosted.sizes import exact_size
 from idunno.models.kinds import Origin, entry_of, kind, upstream
 from idunno.models.kinds.repositories import Choices
 from idunno.planner.builds.places import EXPORTED_IMAGE
@@ -170,7 +171,9 @@ async def _with_needs(cluster: Client, entry: ModelEntry, stored: StoredModel) -
     files = await stored_run_files(cluster, stored)
     needs, default = stored.needs, files.toml.needs.resolved()
     require = list(needs.labels) if needs.labels or default.labels else None
-    return replace(entry, require=require, device=needs.device if needs.gpu or default.gpu else "")
+    device = needs.device if needs.gpu or default.gpu else ""
+    gpus, share = needs.gpus if needs.gpus > 1 else 0, exact_size(needs.gpu_memory) if needs.gpu_memory else ""
+    return replace(entry, require=require, device=device, gpus=gpus, gpu_memory=share)
 
 
 def _with_source(entry: ModelEntry, info: ModelInfo, origin: Origin, spec: RunSpec) -> ModelEntry:

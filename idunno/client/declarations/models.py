@@ -42,7 +42,7 @@ from idunno.features.config.client import config_of
 from idunno.features.machines import client as machines
 from idunno.features.secrets.client.deploying import Provisions, provisions_of, with_secrets
 from idunno.models.examples import example_or_path
-from idunno.models.hosted.needs import Needs
+from idunno.models.hosted.needs import Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, upstream
@@ -186,8 +186,7 @@ def _new_version(request: DeployRequest, source: str, needs: Needs, stored: Stor
 def _steps_without_path(cluster: Client, name: str, entry: ModelEntry, stored: StoredModel | None) -> list[Step]:
     if stored is None:
         raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
-    wanted = entry.needs.resolved(stored.needs)
-    if (wanted.labels, wanted.device) != (stored.needs.labels, stored.needs.device):
+    if StatedNeeds(container=stored.needs.container).before(entry.needs).resolved(stored.needs) != stored.needs:
         raise InvalidArgument(
             f"model {name} requires {stored.needs}, and changing that takes a new version: give its path, "
             "as `idunno export --models DIR` does"

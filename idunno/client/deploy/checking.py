@@ -8,7 +8,7 @@ from idunno.base.errors import Incompatible, InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
 from idunno.client.connection.base import Base
-from idunno.client.deploy.container_choice import NO_GPU, choose_container, path_of
+from idunno.client.deploy.container_choice import choose_container, path_of
 from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.fetching.planning import Earlier, check_can_fetch, earlier_files, export_at
@@ -22,7 +22,6 @@ from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.models.fetched.fitting import Misfit
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.needs import GPU
 from idunno.models.hosted.network import remedy
 from idunno.models.hosted.volumes import check_one_process
 from idunno.models.hosted.web import WEB
@@ -54,8 +53,8 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
     provisions = await provisions_of(client, request.model, request.project, request.secrets, request.ports, config)
     if request.keep_owner:
         await client._check_upgraded(7, "keeping a model's owner")
-    if request.needs.device == GPU and await choose_container(client, request):  # before advice on adding GPUs
-        raise InvalidArgument(NO_GPU)
+    if (request.needs.gpus or request.needs.gpu_memory) and not await choose_container(client, request):
+        request.needs.check_reservable()
     await machines.check(client, request.model, request.needs)
     return Checked(rule, provisions, await _check_fetch(client, request))
 

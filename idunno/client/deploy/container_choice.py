@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
-from typing import Final
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.client.connection.base import Base
@@ -14,8 +13,6 @@ from idunno.client.sources.provenance import Resolved
 from idunno.planner.builds.places import implies_container
 from idunno.planner.runs.options import flag_name
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
-
-NO_GPU: Final = "a container gets no GPU: deploy it with `--device cpu`"
 
 
 async def remembers_container(client: Base, model: str) -> bool:

@@ -15,7 +15,7 @@ from idunno.client.connection.base import Base
 from idunno.client.containers.images import ImageMaker
 from idunno.client.containers.progress import Progress
 from idunno.client.containers.scratch import scratch_folder
-from idunno.client.deploy.container_choice import NO_GPU, remembered_note
+from idunno.client.deploy.container_choice import remembered_note
 from idunno.client.deploy.dropping import announce_dropped, find_dropped
 from idunno.client.deploy.env_files import secrets_set_by
 from idunno.client.deploy.request import DeployRequest, Listener
@@ -24,7 +24,7 @@ from idunno.client.sources.provenance import Resolved, fingerprint_of_files
 from idunno.features.machines import client as machines
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.needs import GPU, StatedNeeds
+from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, size_text
 from idunno.models.kinds.files import made_file
@@ -58,10 +58,7 @@ def _checked_plan(path: str | Path, request: DeployRequest, expected: Iterable[P
     private = {_identity(file): "--expect" for file in expected}
     if options.env_file is not None:
         private[_identity(options.env_file)] = "--env-file"
-    plan = plan_container(path, options, partial(_why_private, private, options.config))
-    if stated_needs(plan, request).device == GPU:
-        raise InvalidArgument(NO_GPU)
-    return plan
+    return plan_container(path, options, partial(_why_private, private, options.config))
 
 
 def stated_needs(plan: ContainerPlan, request: DeployRequest) -> StatedNeeds:
@@ -84,13 +81,15 @@ async def find_container(
     needs = stated_needs(plan, request)
     if not resolved.inherits_needs:
         needs = needs.before(machines.NOTHING)
-    architecture = await machines.container_architecture(client, request.model, needs)
+    architecture = await machines.container_architecture(
+        client, request.model, needs, request.counts, is_trial=request.rollout.is_trial
+    )
     dropped = [] if request.project.reset else await _dropped_flags(client, plan, request)
     announce_dropped(request.model, dropped, listener, is_declared=not resolved.inherits_needs)
 
     async def check_architecture(other: str) -> None:
         if other != architecture:  # some workers may have it
-            await machines.check(client, request.model, StatedNeeds.of(needs.require, needs.device, other))
+            await machines.check(client, request.model, StatedNeeds(container=other).before(needs))
 
     for text in _build_notes(plan.build) if plan.build else ():
         listener.inform(text)

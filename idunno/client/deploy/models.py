@@ -77,6 +77,8 @@ class Models(Base):
         keep_owner: bool = False,
         require: Sequence[str] | None = None,
         device: str = "",
+        gpus: int = 0,
+        gpu_memory: int | str = 0,
         web: str = "",
         route: str = "",
         requirements: str | os.PathLike[str] | None = None,
@@ -173,6 +175,9 @@ class Models(Base):
         (experimental, and only for admins). Both default to the model.toml, and then to the serving
         version; `[]` and "cpu" lift them. Raises Conflict if no node fits.
 
+        Each replica of a container reserves a whole card, `gpus` cards of one machine, or a share
+        of `gpu_memory`, such as "8GB": see `idunno docs gpus`. Raises Conflict if none is free.
+
         A new version first answers recent rows of the serving one; `replay` of the response has the
         result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
         cannot be tried. With `must_answer`, it is refused if it fails all of them; that needs state
@@ -223,7 +228,7 @@ class Models(Base):
             counts=WorkerCounts(workers, workers_min, workers_max),
             secrets=as_names(secrets),
             ports=network,
-            needs=StatedNeeds.of(require, device),
+            needs=StatedNeeds.of(require, device, gpus=gpus, gpu_memory=gpu_memory),
             batch_size=batch_size,
             weight=weight,
             rollout=Rollout(canary=canary, shadow=shadow, rule=rule, strict=strict, must_answer=must_answer),

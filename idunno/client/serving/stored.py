@@ -45,7 +45,7 @@ async def kept_files(client: Base, model: str, config: ModelConfig) -> frozenset
 
 async def stored_spec(client: Base, stored: StoredModel, config: ModelConfig) -> RunSpec:
     """How a stored version runs with these settings of its name."""
-    needs = StatedNeeds(stored.needs.labels, stored.needs.device)
+    needs = StatedNeeds(stored.needs.labels, stored.needs.device, "", stored.needs.gpus, stored.needs.gpu_memory)
     flags = RecordedFlags(stored.access, needs, replicas.counts_of(stored))
     return run_spec(stored.runtime, await stored_run_files(client, stored), flags, config)
 

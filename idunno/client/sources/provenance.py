@@ -75,6 +75,8 @@ def fingerprint_with(fingerprint: str, given: StatedNeeds, access: Access = NO_A
         fingerprint = _hash({"model": fingerprint, "secrets": access.secrets, "ports": access.ports})
     if not fingerprint or given == StatedNeeds():
         return fingerprint
+    if given.gpus or given.gpu_memory:
+        fingerprint = _hash({"model": fingerprint, "gpus": given.gpus, "gpu_memory": given.gpu_memory})
     return _hash({"model": fingerprint, "require": given.require, "device": given.device})
 
 

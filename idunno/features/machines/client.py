@@ -7,9 +7,11 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
+from idunno.models.hosted.cards import RESERVATIONS_SINCE
 from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
 from idunno.scheduler.api.containers import CONTAINER_WORKERS, AskWorkers
@@ -25,13 +27,18 @@ async def check(client: Base, model: str, stated: StatedNeeds) -> None:
         await client._call(CHECK_NEEDS, CheckNeeds(model, stated.before(NOTHING)))
 
 
-async def container_architecture(client: Base, model: str, needs: StatedNeeds) -> str:
+async def container_architecture(
+    client: Base, model: str, needs: StatedNeeds, counts: WorkerCounts, *, is_trial: bool
+) -> str:
     """The architecture to build for: that of the most workers which would run the caller's image.
-    Raises Conflict with each worker's reason if none would, and as `check` does."""
+    Raises Conflict with each worker's reason if none would, or with the holders of the GPUs that it
+    needs, and as `check` does."""
     await client._check_upgraded(CONTAINERS_SINCE, "a container")
+    if needs.device == GPU:
+        await client._check_upgraded(RESERVATIONS_SINCE, "a container on a GPU")
     own = own_architecture()
-    stated = StatedNeeds.of(needs.require, needs.device, own)
-    workers = (await client._call(CONTAINER_WORKERS, AskWorkers(model, stated))).by_architecture
+    request = AskWorkers(model, StatedNeeds(container=own).before(needs), counts=counts, is_trial=is_trial)
+    workers = (await client._call(CONTAINER_WORKERS, request)).by_architecture
     return max(workers, key=lambda architecture: (workers[architecture], architecture == own))
 
 
@@ -39,7 +46,8 @@ async def of_model(client: Base, model: str, spec: RunSpec, *, inherit: bool, is
     """The needs to record, after a check of what model.toml adds to the flags. Raises as `check`
     does, and InvalidArgument. `is_remote`: others may have written the files."""
     given, stated = spec.flags.needs, spec.needs
-    if stated.device == GPU and (why := why_not_on_gpu(spec.runtime)):
+    stated.check_reservable()
+    if stated.device == GPU and not stated.container and (why := why_not_on_gpu(spec.runtime)):
         raise InvalidArgument(why)
     if stated.device == GPU and given.device != GPU and is_remote:
         raise InvalidArgument(

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.hosted.replication import WorkerCounts
 from idunno.wire.calls import Method, Role
 
 TRIALS_S: Final = 15.0
@@ -17,6 +18,8 @@ class AskWorkers(msgspec.Struct, frozen=True):
     model: str
     needs: StatedNeeds
     wait_s: float = TRIALS_S  # a client does not repeat the request before that
+    counts: WorkerCounts = WorkerCounts()  # these two decide whether there is room on the GPUs
+    is_trial: bool = False
 
 
 class ContainerWorkers(msgspec.Struct, frozen=True):

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from idunno.models.hosted.cards import NO_CARDS, Cards
 from idunno.models.hosted.devices import Gpu
 from idunno.models.hosted.links import Link
 from idunno.models.timeouts import NO_TIMEOUTS, TimeoutSettings
@@ -69,6 +70,7 @@ class ProcessSpec:
     fetched: Fetched | None = None
     volume: VolumeMount | None = None  # for `settings.volumes`
     caller: str = ""  # its deployment, for `settings.links`
+    cards: Cards = NO_CARDS  # those of its container; `gpu` is for a model in the sandbox
 
     @property
     def fits_spare(self) -> bool:

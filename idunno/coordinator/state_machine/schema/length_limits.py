@@ -61,7 +61,8 @@ def _deploy(command: c.Deploy) -> None:
     checked_ports(command.access.ports)
     if command.replication not in REPLICATIONS:
         raise InvalidArgument(f"the replication {command.replication[:40]!r} is not known: upgrade the cluster")
-    StatedNeeds.of(command.needs.labels, command.needs.device, command.needs.container)
+    needs = command.needs
+    StatedNeeds.of(needs.labels, needs.device, needs.container, needs.gpus, needs.gpu_memory)
     _check_size("the source of a model", len(command.source), SOURCE_BYTES_MAX)
     _check_size("the alias of a model", len(command.fingerprint + command.followed), SOURCE_BYTES_MAX)
     _check_size("an encrypted .env file", len(command.sealed_env), SEALED_BYTES_MAX)

@@ -230,6 +230,21 @@ class WorkerRecord(Record, frozen=True):
     error: str = ""
 
 
+class Replica(Record, frozen=True):
+    """One container of a deployment, and the GPUs that it has reserved. It holds them even if its
+    version is gone. Written from state machine version 10 on."""
+
+    number: int  # unique among the replicas of its deployment
+    version: int
+    node: NodeId
+    cards: tuple[str, ...]  # as in Device.id
+    memory_bytes: int = 0  # of each card; 0: all
+    is_ready: bool = False
+    error: str = ""  # why its container has not started, beside others that have
+    # The replicas that were stopped for it. Their cards stay reserved until it is ready.
+    displaced: tuple[Replica, ...] = ()
+
+
 NEVER_SERVED: Final = -1
 
 KEPT: Final = "kept"

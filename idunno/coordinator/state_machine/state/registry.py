@@ -42,6 +42,7 @@ from idunno.coordinator.state_machine.schema.records import (
     UPSTREAM,
     ModelRecord,
     PastDeploy,
+    Replica,
     WorkerRecord,
     awaits_example,
     deployer_of,
@@ -153,6 +154,14 @@ class Registry:
     def rollout(self, model: str) -> Rollout | None:
         entry = self._models.get(model)
         return entry.rollout if entry is not None else None
+
+    def replicas(self, model: str) -> tuple[Replica, ...]:
+        entry = self._models.get(model)
+        return entry.replicas if entry is not None else ()
+
+    def all_replicas(self) -> dict[str, tuple[Replica, ...]]:
+        """By model, of those that have any."""
+        return {name: entry.replicas for name, entry in self._models.items() if entry.replicas}
 
     def with_rules(self) -> list[str]:
         """The models whose rollout has a rule."""
@@ -388,7 +397,7 @@ class Registry:
         self.get(model)
         entry = self._models.pop(model)
         entry.record, entry.others, entry.pending, entry.rollout, entry.decision = None, {}, 0, None, None
-        entry.history = ()
+        entry.history, entry.replicas = (), ()
         self._models[model] = entry  # after all models that were undeployed before
         return Done()
 

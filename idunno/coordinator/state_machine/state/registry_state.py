@@ -12,6 +12,7 @@ from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
     ModelRecord,
     Record,
+    Replica,
     ports_of,
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
@@ -69,6 +70,7 @@ class ModelState(Record, frozen=True):
     trial: Rollout | None = None  # the canary or shadow
     decision: Decision | None = None  # the latest; written from state machine version 6 on
     history: History = ()  # written from state machine version 7 on
+    replicas: tuple[Replica, ...] = ()  # of all its versions; written from state machine version 10 on
 
 
 class RegistryState(Record, frozen=True):
@@ -86,6 +88,7 @@ class Model:
         "others",
         "pending",
         "record",
+        "replicas",
         "rollout",
         "rows_done",
         "timing",
@@ -96,14 +99,13 @@ class Model:
         self.rows_done, self.timing = state.queries_done, TimingTotal(state.timing)
         self.others = {record.version: record for record in state.others}
         self.pending, self.rollout, self.decision = state.coming, state.trial, state.decision
-        self.history = state.history
+        self.history, self.replicas = state.history, state.replicas
 
     def state(self, name: str) -> ModelState:
         timing, others = self.timing.record(), tuple(self.others.values())
         coming = self.pending, self.rollout, self.decision
-        return ModelState(
-            name, self.last, self.record, self.deploys, self.rows_done, timing, others, *coming, history=self.history
-        )
+        later = self.history, self.replicas
+        return ModelState(name, self.last, self.record, self.deploys, self.rows_done, timing, others, *coming, *later)
 
     def versions(self) -> list[ModelRecord]:
         return [self.record, *self.others.values()] if self.record is not None else []
