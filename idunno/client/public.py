@@ -66,6 +66,7 @@ from idunno.coordinator.api import (
     Attention as Attention,
     ClockResponse as ClockResponse,
     GoneNode as GoneNode,
+    GpuInfo as GpuInfo,
     Member as Member,
     MemberEvent as MemberEvent,
     NewCiLoginResponse as NewCiLoginResponse,
@@ -115,6 +116,7 @@ from idunno.jobs.datasets.spec import (
     DatasetSpec as DatasetSpec,
     FailedFile as FailedFile,
 )
+from idunno.models.hosted.cards import CardHolder as CardHolder
 from idunno.models.hosted.devices import Device as Device, DeviceUse as DeviceUse
 from idunno.models.signature import (
     Column as Column,

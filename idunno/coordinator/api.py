@@ -10,6 +10,7 @@ import msgspec
 from idunno.base.ids import NodeId
 from idunno.base.structs import AsDataclass
 from idunno.jobs.stream import StreamInfo
+from idunno.models.hosted.cards import CardHolder
 from idunno.models.hosted.devices import Device
 from idunno.wire.calls import Empty, Method, Role
 from idunno.wire.http_keys import REQUESTS_PER_S as REQUESTS_PER_S
@@ -145,7 +146,20 @@ NODE_RESUME: Final = Method("node.resume", ResumeNode, NodePause, Role.ADMIN, kn
 
 
 class Members(msgspec.Struct, frozen=True, omit_defaults=True):
-    states_only: bool = False  # without HTTP addresses, for which the node must call all others
+    states_only: bool = False  # without HTTP addresses and `gpus`, for which the node must call others
+
+
+class GpuInfo(msgspec.Struct, AsDataclass, frozen=True):
+    """A GPU of a node, and what uses it."""
+
+    id: str
+    name: str
+    memory_bytes: int  # that models may use together
+    holders: list[CardHolder] = []  # the containers that have reserved it, or a share
+    loaded: list[str] = []  # the ONNX models that are on it now
+    # These count all processes of the machine. None: unknown.
+    used_bytes: int | None = None
+    utilization: float | None = None  # 0 to 1
 
 
 class Member(msgspec.Struct, AsDataclass, frozen=True):
@@ -171,6 +185,7 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     containers: str = ""  # whose it runs: admins | all | off | unavailable
     architecture: str = ""  # of the images that it runs
     why_no_containers: str = ""  # if they are unavailable, with the fix
+    gpus: list[GpuInfo] = []  # its `devices`, with their holders and use
 
 
 def active(members: Iterable[Member]) -> dict[NodeId, Member]:

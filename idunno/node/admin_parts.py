@@ -11,6 +11,8 @@ from idunno.features.domain.service.handlers import DomainService
 from idunno.features.domain.service.hosts import DomainHosts
 from idunno.features.domain.service.listeners import ListenerSurvey
 from idunno.features.gpus.service.checks import GpuChecks
+from idunno.features.gpus.service.meter import CardMeter
+from idunno.features.gpus.service.reports import GpuReports
 from idunno.features.health.service.exchange import HealthExchange, why_unhealthy
 from idunno.features.health.service.own_report import OwnReport
 from idunno.features.network.service import NetworkService
@@ -64,6 +66,8 @@ class AdminParts(Parts):
             report.address_problems = self.serving.problems
         self.health = HealthExchange(self.context, report, self.slowdown)
         self.scheduler.applications.why_unhealthy = partial(why_unhealthy, self.context)
+        self.card_meter = CardMeter(platform.discovered.usable)
+        gpus = GpuReports(self.context, self.card_meter, self.agent.loader.memory)
         statuses = StatusService(
             self.context,
             self.membership,
@@ -76,6 +80,7 @@ class AdminParts(Parts):
             clock_problem=self.clocks.problem,
             loop_late=self.loop_delay.counts,
             http=None if self.serving is None else self.serving.http.add_to,
+            gpus=gpus.add_to,
             http_warnings=list if self.serving is None else self.serving.warnings,
             certificate_problems=list if self.domain_hosts is None else self.domain_hosts.problems,
             streams=self.streams,
@@ -90,6 +95,7 @@ class AdminParts(Parts):
                 platform,
                 statuses,
                 self.serving,
+                gpus,
                 task_times=self.agent.task_times,
                 usage=self.agent.model_usage,
                 blocks=self.blocks.__len__,

@@ -149,6 +149,7 @@ class Node(AdminParts):
         self.secret_keys.start(self._tasks_of("keys of secrets"))
         if self.domain_hosts is not None:
             self.domain_hosts.issuer.start(self._tasks_of("orders of certificates"))
+        self._to_stop.add("meter of the GPUs", self.card_meter.stop)
         await self.notifier.start()
         self._to_stop.add("notifier", self.notifier.tasks.end)
         self.model_logs.start()

@@ -6,14 +6,14 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from idunno.coordinator.api import Attention
+from idunno.coordinator.api import Attention, GpuInfo
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core import snapshot as s
 from idunno.features.dashboard.core.model_page import ModelPage, ProcessRow, RouteRow
 from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Charts
 from idunno.features.domain.api import HostInfo
 from idunno.jobs.datasets.spec import DatasetNote, FailedFile
-from idunno.models.hosted.devices import Device
+from idunno.models.hosted.cards import CardHolder
 
 MARKUP = "<img src=x onerror=alert(1)>"
 GB = 1 << 30
@@ -113,12 +113,23 @@ def _member(at, name, alive, models, now):
         version="0.2.0",
         zone="",
         labels=["rack=a", "ssd"],
-        devices=[Device("vulkan:0", f"card of {name}", "vulkan", 8 * 10**9)],
+        gpus=_gpus(name, models, is_known=place is not None) if at < 2 or name == alive[-1] else [],
         paused="",
         watches=[] if place is None else sorted({alive[(place + step) % len(alive)] for step in (-1, 1, 2)} - {name}),
         models=[model.model for model in models if name in model.workers],
         **(figures if place not in (None, 2) else {}),  # one runs an earlier release
     )
+
+
+def _gpus(node, models, *, is_known):
+    names = [model.model for model in models]
+    whole = [CardHolder(name, 3, 80 * GB) for name in names[:1]]
+    shares = [CardHolder(name, 1, 8 * GB) for name in names[1:2]]
+    uses = [(74 * GB, 0.93), (7 * GB, 0.0)] if is_known else [(None, None)] * 2
+    return [
+        GpuInfo("cuda:0", f"card of {node}", 80 * GB, whole, [], *uses[0]),
+        GpuInfo("cuda:1", f"card of {node}", 80 * GB, shares, names[2:3], *uses[1]),
+    ]
 
 
 def _model(at, mark, alive, now):

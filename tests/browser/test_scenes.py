@@ -45,6 +45,8 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
             page.go("machines")
             page.shows("rack=a, ssd", ".details")
             page.shows("card of n", ".details")
+            for text in ("version 3", "version 1 (8.6 GB)", "(loaded)", "79 GB of 86 GB", "93 %"):
+                page.shows(text, ".gpus")
         if scene == "two-dead":
             page.go("now")
             assert (page.text(".issue h2 + p"), page.text(".issue h2 + p code")) == ("Run up.", "up")

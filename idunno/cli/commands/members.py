@@ -18,7 +18,7 @@ from idunno.cli.common.running import agree, can_ask, note, result, usage, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.coordinator.api import GoneNode, Member, NodePause, StatusResponse
+    from idunno.coordinator.api import GoneNode, GpuInfo, Member, NodePause, StatusResponse
     from idunno.scheduler.api.calls import ModelInfo
 
 WAIT_S = 300.0
@@ -37,8 +37,8 @@ disk hangs."""
 @click.option("--self", "only_self", is_flag=True, help="Show only the connected node.")
 @click.option("--events", is_flag=True, help="Show recent state changes, with their reasons and the reporting nodes.")
 def members(only_self: bool, events: bool) -> None:
-    """List the nodes with their states, CPUs, memory, GPUs, containers and labels, as the connected
-    node sees them."""
+    """List the nodes with their states, CPUs, memory, containers and labels, as the connected node
+    sees them, and each GPU with its holders and use."""
     if events:
         if only_self:
             raise usage("give either --events or --self, not both")
@@ -58,9 +58,7 @@ def members(only_self: bool, events: bool) -> None:
     columns += [extra for extra in ("zone", "problem", "paused") if any(getattr(row, extra) for row in rows)]
     resources = [_resources(row) for row in rows]
     reported = [
-        column
-        for column in ("cpus", "memory", "devices", "labels", "containers")
-        if any(row[column] for row in resources)
+        column for column in ("cpus", "memory", "labels", "containers") if any(row[column] for row in resources)
     ]
     cells = [
         [*(getattr(row, column) for column in columns), *(has[column] or None for column in reported)]
@@ -68,17 +66,52 @@ def members(only_self: bool, events: bool) -> None:
     ]
     same = ["version"] if len({row.version for row in rows}) == 1 else []  # during an upgrade it matters
     spare = ("paused", "slots", *same, "containers", "id", "zone", "cpus", "memory", "version", "role")
-    result(rows, lambda: render.table([*columns, *reported], cells, spare=spare, reason="paused"))
+
+    def show() -> None:
+        render.table([*columns, *reported], cells, spare=spare, reason="paused")
+        _show_gpus(rows)
+
+    result(rows, show)
 
 
 def _resources(member: Member) -> dict[str, object]:
     return {
         "cpus": member.cpus,
         "memory": member.memory_bytes and render.size(member.memory_bytes),
-        "devices": [f"{device.name} ({render.size(device.memory_bytes)})" for device in member.devices],
         "containers": f"{member.containers} ({member.architecture})" if member.containers in ("admins", "all") else "",
         "labels": ",".join(member.labels),
     }
+
+
+def _show_gpus(members: Sequence[Member]) -> None:
+    from idunno.coordinator.api import GpuInfo
+
+    cells = [
+        [
+            member.name,
+            gpu.name,
+            gpu.id,
+            render.size(gpu.memory_bytes),
+            "unknown" if gpu.used_bytes is None else render.size(gpu.used_bytes),
+            "unknown" if gpu.utilization is None else f"{gpu.utilization * 100:.0f} %",
+            _holders(gpu) or None,
+        ]
+        for member in members
+        # A connected node before 0.7.0 reports only `devices`.
+        for gpu in member.gpus or [GpuInfo(one.id, one.name, one.memory_bytes) for one in member.devices]
+    ]
+    if cells:
+        click.echo()
+        render.table(["node", "gpu", "id", "memory", "used", "busy", "holders"], cells, spare=("id",))
+
+
+def _holders(gpu: GpuInfo) -> list[str]:
+    reserved = [
+        f"{one.model} version {one.version}"
+        + (f" ({render.size(one.memory_bytes)})" if one.memory_bytes < gpu.memory_bytes else "")
+        for one in gpu.holders
+    ]
+    return [*reserved, *(f"{model} (loaded)" for model in gpu.loaded)]
 
 
 @command("status", section=Section.EVERYDAY, brief="show cluster health", example="idunno status")

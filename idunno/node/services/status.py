@@ -73,7 +73,7 @@ class Problems(NamedTuple):
 
 class StatusService:
     """Serves status and members. `shortage`, `clock_problem` and `loop_late` report this machine's
-    problems. `http` adds the nodes' HTTP addresses."""
+    problems. `http` adds the nodes' HTTP addresses, and `gpus` the use of their GPUs."""
 
     def __init__(
         self,
@@ -88,13 +88,14 @@ class StatusService:
         clock_problem: Callable[[], str],
         loop_late: Callable[[], dict[str, int]],
         http: Callable[[Sequence[Member]], Awaitable[list[Member]]] | None = None,
+        gpus: Callable[[Sequence[Member]], Awaitable[list[Member]]] | None = None,
         http_warnings: Callable[[], list[str]] = list,
         clones: Callable[[], Mapping[str, str]] = dict,
         certificate_problems: Callable[[], Iterable[Attention]] = list,
         streams: StreamService | None = None,
         schedules: ScheduleService | None = None,
     ) -> None:
-        self._http, self._http_warnings, self._streams = http, http_warnings, streams
+        self._http, self._gpus, self._http_warnings, self._streams = http, gpus, http_warnings, streams
         self._schedules, self._health, self._clones = schedules, health, clones
         self._node, self._membership, self._known = node, membership, known
         self._files, self._scheduler, self._certificate_problems = files, scheduler, certificate_problems
@@ -165,9 +166,10 @@ class StatusService:
                 f"node {self._node.name} has not heard from the cluster since its start, "
                 "so it does not know the members; try another node, or see `idunno status`"
             )
-        if self._http is None or call.request.states_only:
-            return response
-        return replace(response, members=await self._http(response.members))
+        if not call.request.states_only:
+            for add_to in filter(None, (self._http, self._gpus)):
+                response = replace(response, members=await add_to(response.members))
+        return response
 
     async def _known_members(self, call: Call[Empty]) -> KnownMembers:
         return KnownMembers(self._known.members())

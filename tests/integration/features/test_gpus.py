@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from msgspec.structs import replace
 
+from idunno.features.gpus.core.readings import Reading
 from idunno.features.gpus.core.settings import GpuSettings
+from idunno.features.gpus.service import meter
 from idunno.features.gpus.service.checks import try_gpu
 from idunno.features.gpus.service.discovery import discover
+from idunno.models.hosted.devices import Device, Gpu
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.child.factory import ChildFactory
 from tests.support.samples.gpus import nvidia_stub
@@ -72,3 +77,35 @@ async def test_doctor_names_the_step_that_fails(with_stub, tmp_path, cu_init, ca
     finding = await try_gpu("n1", gpu, ChildFactory(Sandboxes(str(tmp_path / "node"))), found.versions)
     assert failure in finding.text
     assert "driver: NVIDIA 580.1" in finding.report
+
+
+CARDS = [f"cuda:GPU-00000000-0000-0000-0000-{number:012}" for number in (0, 1, 3)]
+
+
+def card_meter():
+    return meter.CardMeter(Gpu(Device(card, "Stub", "cuda", 1)) for card in CARDS)
+
+
+async def test_callers_share_a_reading_in_which_each_value_may_be_unknown(with_stub, tmp_path, monkeypatch):
+    with_stub(on_init=f'fprintf(fopen("{tmp_path}/readers", "a"), "%d ", getpid())')
+    monkeypatch.setattr(meter, "WAIT_S", 60)
+    cards = card_meter()
+    assert await cards.read(waits=False) == {}
+    for readings in (*await asyncio.gather(*(cards.read(waits=True) for _ in range(3))), await cards.read(waits=True)):
+        assert [readings[card] for card in CARDS] == [Reading(300_000_000, 0.4), Reading(None, 0.4), Reading()]
+    assert len(set((tmp_path / "readers").read_text().split())) == 1
+
+
+@pytest.mark.parametrize(
+    ("on_init", "timeout_s", "logged"), [("pause()", 0.3, "not respond"), ("abort()", 60, "signal 6")]
+)
+async def test_a_broken_driver_holds_nobody_up(with_stub, monkeypatch, caplog, on_init, timeout_s, logged):
+    with_stub(on_init=on_init)
+    monkeypatch.setattr(meter, "WAIT_S", 0.01)
+    monkeypatch.setattr(meter, "DISCOVERY_S", timeout_s)
+    cards = card_meter()
+    assert await cards.read(waits=True) == {}
+    assert not caplog.records  # the reading has not ended
+    monkeypatch.setattr(meter, "WAIT_S", 60)
+    assert await cards.read(waits=True) == {}
+    assert logged in caplog.records[0].error

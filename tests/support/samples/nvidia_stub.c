@@ -28,6 +28,11 @@ int nvmlDeviceGetMemoryInfo(long *card, unsigned long long total_free_used[3]) {
     return *card == 1 ? NOT_SUPPORTED : 0;
 }
 
+int nvmlDeviceGetUtilizationRates(long *card, unsigned gpu_memory[2]) {
+    gpu_memory[0] = 40;
+    return *card == 3 ? GPU_IS_LOST : 0;
+}
+
 int cuInit(unsigned flags) { return CU_INIT; }
 int cuDeviceGetCount(int *count) { *count = 1; return 0; }
 int cuDeviceGet(int *card, int at) { *card = getenv("CUDA_VISIBLE_DEVICES")[39] - '0'; return 0; }

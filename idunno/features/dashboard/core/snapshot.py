@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.coordinator.api import Attention
+from idunno.coordinator.api import Attention, GpuInfo
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core.traffic import Charts
 from idunno.features.domain.api import HostInfo
@@ -65,6 +65,7 @@ class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
     models: list[str]
     labels: list[str] = []
     devices: list[Device] = []
+    gpus: list[GpuInfo] = []
     containers: str = ""  # whose it runs, or why none
     # The rest is None when the node has not reported it.
     load: float | None = None  # the share of its cores that is busy

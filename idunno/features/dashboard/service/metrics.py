@@ -6,10 +6,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from idunno.coordinator.api import Attention, StatusResponse
+from idunno.coordinator.api import Attention, GpuInfo, StatusResponse
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import JobChanged, TaskCompleted
 from idunno.features.dashboard.api import METRICS, METRICS_MODELS_MAX, Metric, Metrics
@@ -49,15 +49,17 @@ class NodeMetrics:
         blocks: Callable[[], int],
         usage: Callable[[], Mapping[str, ModelUsage]],
         gossip: Callable[[], Mapping[str, int]],
+        gpus: Callable[[], Awaitable[list[GpuInfo]]],
     ) -> None:
         self._node, self._platform, self._statuses, self._history = node, platform, statuses, history
         self._schedules, self._blocks, self._usage, self._gossip = schedules, blocks, usage, gossip
+        self._gpus = gpus
         self._datasets = DatasetCounters(node.machine, platform.now_ms())
         node.applier.subscribe(self._datasets.follow, JobChanged, TaskCompleted)
         node.server.register(METRICS, self._metrics)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
-        platform, space = self._platform, await self._platform.disk.space()
+        platform, space, gpus = self._platform, await self._platform.disk.space(), await self._gpus()
         status, gossip = self._statuses.own_status(every_problem=True), self._gossip()
         stalls = sum(count for bound, count in status.loop_late.items() if float(bound) > STALL_MS)
         usage = sorted(self._usage().items(), key=lambda pair: (-pair[1].restarts, -pair[1].memory_bytes))
@@ -82,6 +84,7 @@ class NodeMetrics:
         return Metrics(
             [
                 *own,
+                *of_gpus(gpus),
                 *of_cluster(status),
                 *of_streams(status),
                 *of_models(self._node.machine, self._statuses.job_rates()),
@@ -89,6 +92,23 @@ class NodeMetrics:
                 *of_schedules(self._schedules.overview()),
             ]
         )
+
+
+def of_gpus(gpus: Sequence[GpuInfo]) -> Iterator[Metric]:
+    """An unknown value has no series."""
+    for name, help_, values in (
+        ("memory_bytes", "Memory of the GPU that models may use.", {one.id: one.memory_bytes for one in gpus}),
+        ("memory_used_bytes", "Its memory in use, by all processes.", {one.id: one.used_bytes for one in gpus}),
+        ("utilization_ratio", "Share of the time in which it computes.", {one.id: one.utilization for one in gpus}),
+    ):
+        if known := {card: value for card, value in values.items() if value is not None}:
+            yield _by("gpu", known, f"gpu_{name}", help_, known)
+    reserved = Counter[tuple[str, str]]()
+    for one in gpus:
+        for holder in one.holders:
+            reserved[one.id, holder.model] += holder.memory_bytes
+    if samples := [({"gpu": card, "model": model}, float(size)) for (card, model), size in reserved.items()]:
+        yield Metric("idunno_gpu_reserved_bytes", "gauge", "Its memory that the model has reserved.", samples)
 
 
 def of_cluster(status: StatusResponse) -> Iterator[Metric]:

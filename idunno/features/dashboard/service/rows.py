@@ -84,6 +84,7 @@ class Rows:
                 zone=member.zone,
                 labels=member.labels,
                 devices=member.devices,
+                gpus=member.gpus,
                 containers=_containers(member),
                 paused=member.paused,
                 watches=watches.get(member.name, []),

@@ -15,6 +15,7 @@ from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import VitalsService
 from idunno.features.domain.api import HostInfo
 from idunno.features.drift.service import DriftService
+from idunno.features.gpus.service.reports import GpuReports
 from idunno.features.health.service.drift import DriftTracker
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.gateway.serving import Serving
@@ -36,6 +37,7 @@ class DashboardService:
         platform: Platform,
         statuses: StatusService,
         serving: Serving,
+        gpus: GpuReports,
         *,
         task_times: Callable[[float], Iterable[TaskTimes]],
         usage: Callable[[], dict[str, ModelUsage]],
@@ -46,6 +48,9 @@ class DashboardService:
     ) -> None:
         def members() -> list[Member]:
             return statuses.own_members().members
+
+        async def with_details(rows: list[Member]) -> list[Member]:
+            return await gpus.add_to(await serving.http.add_to(rows), waits=False)
 
         self._tasks = Tasks()
         self._drift = DriftService(node, members=members)
@@ -60,14 +65,16 @@ class DashboardService:
             statuses,
             history,
             differences,
-            with_http=serving.http.add_to,
+            with_details=with_details,
             schedules=schedules.overview,
             hosts_of=hosts_of,
         )
         SignInService(
             node, origins=lambda: serving.origins, check_caught_up=serving.gateway.check_caught_up, hosts_of=hosts_of
         )
-        NodeMetrics(node, platform, statuses, history, schedules, blocks=blocks, usage=usage, gossip=gossip)
+        NodeMetrics(
+            node, platform, statuses, history, schedules, blocks=blocks, usage=usage, gossip=gossip, gpus=gpus.own
+        )
 
     def start(self) -> None:
         self._drift.start()

@@ -71,7 +71,8 @@ READER: Final = Actor("dashboard", Role.READER)
 
 
 class Snapshots:
-    """Builds the snapshots that the dashboard shows. `with_http` adds the nodes' addresses."""
+    """Builds the snapshots that the dashboard shows. `with_details` adds the nodes' addresses and
+    GPUs."""
 
     def __init__(
         self,
@@ -80,12 +81,12 @@ class Snapshots:
         history: History,
         differences: DriftTracker,
         *,
-        with_http: Callable[[list[Member]], Awaitable[list[Member]]],
+        with_details: Callable[[list[Member]], Awaitable[list[Member]]],
         schedules: Callable[[], list[ScheduleInfo]] = list,
         hosts_of: Callable[..., list[HostInfo]] = lambda *models: [],
     ) -> None:
         self._node, self._statuses, self._history = node, statuses, history
-        self._differences, self._with_http = differences, with_http
+        self._differences, self._with_details = differences, with_details
         self._schedules, self._hosts_of = schedules, hosts_of
         self._rows = Rows(node.machine)
         self._reports: dict[str, tuple[float, Vitals]] = {}  # with the loop's time, by the node's name
@@ -143,7 +144,7 @@ class Snapshots:
             self._node.peers.to(self._node.id).call(
                 STATUS, Status(every_problem=True), timeout_s=STATUS_S, actor=READER
             ),
-            self._with_http(members),
+            self._with_details(members),
             self._vitals(members),
         )
         missing = await self._missing(status)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.base.installing.python import extra_command, python_command
+from idunno.features.gpus.core.readings import Reading
 from idunno.models.hosted.devices import CUDA, Device, Gpu
 
 PROVIDER: Final = "CUDAExecutionProvider"
@@ -85,32 +86,44 @@ def open_session(model: str | bytes, options: Any, cpu_nodes: list[str]) -> Any:
 
 
 def used_bytes(device: Device) -> int | None:
+    return reading(device.id).used_bytes
+
+
+def reading(card: str) -> Reading:
+    """`card`: its Device.id."""
     import pynvml
 
     try:
         pynvml.nvmlInit()
-        return int(pynvml.nvmlDeviceGetMemoryInfo(pynvml.nvmlDeviceGetHandleByUUID(device.id.partition(":")[2])).used)
-    except pynvml.NVMLError as error:  # the estimate stays
-        sys.stderr.write(f"GPU memory not measured: {error}\n")
+        handle = pynvml.nvmlDeviceGetHandleByUUID(card.partition(":")[2])
+        return Reading(
+            _optional(lambda: pynvml.nvmlDeviceGetMemoryInfo(handle).used),
+            _optional(lambda: pynvml.nvmlDeviceGetUtilizationRates(handle).gpu / 100),
+        )
+    except pynvml.NVMLError as error:
+        sys.stderr.write(f"use of {card} not measured: {error}\n")
+        return Reading()
+
+
+def _optional(read: Callable[[], Any]) -> Any:
+    import pynvml
+
+    try:
+        return read()
+    except (pynvml.NVMLError_NotSupported, pynvml.NVMLError_FunctionNotFound):
         return None
 
 
 def _card(index: int, driver: str) -> Gpu:
     import pynvml
 
-    def optional(read: Callable[[], Any]) -> Any:
-        try:
-            return read()
-        except (pynvml.NVMLError_NotSupported, pynvml.NVMLError_FunctionNotFound):
-            return None
-
     try:
         handle = pynvml.nvmlDeviceGetHandleByIndex(index)
         identity = pynvml.nvmlDeviceGetUUID(handle)
-        minor = optional(lambda: pynvml.nvmlDeviceGetMinorNumber(handle))
-        name = optional(lambda: pynvml.nvmlDeviceGetName(handle)) or f"card {index}"
-        size = optional(lambda: pynvml.nvmlDeviceGetMemoryInfo(handle).total) or 0
-        is_mig = optional(lambda: pynvml.nvmlDeviceGetMigMode(handle)[0])
+        minor = _optional(lambda: pynvml.nvmlDeviceGetMinorNumber(handle))
+        name = _optional(lambda: pynvml.nvmlDeviceGetName(handle)) or f"card {index}"
+        size = _optional(lambda: pynvml.nvmlDeviceGetMemoryInfo(handle).total) or 0
+        is_mig = _optional(lambda: pynvml.nvmlDeviceGetMigMode(handle)[0])
     except pynvml.NVMLError as error:
         return Gpu(Device(f"{CUDA}:{index}", f"card {index}", CUDA, 0), driver, problem=f"{error}: see `nvidia-smi`")
     device = Device(f"{CUDA}:{identity}", name, CUDA, size)

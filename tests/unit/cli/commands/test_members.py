@@ -10,7 +10,9 @@ from idunno.base.errors import PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.cli.commands import members
 from idunno.client.api import Cluster
-from idunno.coordinator.api import GoneNode
+from idunno.coordinator.api import GoneNode, GpuInfo, Member
+from idunno.models.hosted.cards import CardHolder
+from idunno.models.hosted.devices import Device
 from idunno.scheduler.api.calls import ModelWorker
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
@@ -20,13 +22,34 @@ def test_members_and_status(idunno: Terminal) -> None:
     rows = idunno.ok("members", "--json").json
     fixed = ["name", "id", "address", "state", "role", "incarnation", "version", "slots", "zone"]
     released = [*fixed, "problem", "paused", "http", "labels", "cpus", "memory_bytes", "devices", "urls"]
-    assert list(rows[0]) == [*released, "containers", "architecture", "why_no_containers"]
+    assert list(rows[0]) == [*released, "containers", "architecture", "why_no_containers", "gpus"]
     assert [row["name"] for row in idunno.ok("members", "--self", "--json").json] == ["n1"]
     status = idunno.ok("status", "--json").json
     assert (status["healthy"], status["why"], status["scheduler"]) == (False, "n2 has failed", "n1")
     page = idunno.ok("status").out
     assert "healthy     no: n2 has failed" in page
     assert "members     1 active, 1 failed" in page
+
+
+def test_members_lists_each_gpu_with_its_holders_and_use(idunno: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "holders" not in idunno.ok("members").out
+    size = 24 * 10**9
+    gpus = [
+        GpuInfo("cuda:a", "A10", size, [CardHolder("qwen", 2, size)], [], 22 * 10**9, 0.93),
+        GpuInfo("cuda:b", "A10", size, [CardHolder("tei", 1, 8 * 10**9)], ["resnet"], 0, 0.0),
+    ]
+
+    async def listed(cluster: Cluster) -> list[Member]:
+        rest = NodeId("1" * 16), "", "active", "worker", 0, "0.7.0", 1, ""
+        return [Member("n1", *rest, gpus=gpus), Member("n2", *rest, devices=[Device("cuda:c", "T4", "cuda", size)])]
+
+    monkeypatch.setattr(Cluster, "members", listed)
+    assert [" ".join(line.split()) for line in idunno.ok("members").out.splitlines()[-4:]] == [
+        "node gpu id memory used busy holders",
+        "n1 A10 cuda:a 24.0 GB 22.0 GB 93 % qwen version 2",
+        "n1 A10 cuda:b 24.0 GB 0 B 0 % tei version 1 (8.0 GB), resnet (loaded)",
+        "n2 T4 cuda:c 24.0 GB unknown unknown -",
+    ]
 
 
 def test_a_node_is_said_to_be_leaving_while_it_does_and_not_when_that_is_refused(

@@ -101,7 +101,7 @@ def test_short_tasks_share_bars_that_are_the_same_whenever_they_are_made():
 def test_events_hold_only_what_changed_and_lead_to_the_new_snapshot():
     old, new = snapshot(SCENES["calm"], NOW), snapshot(SCENES["two-dead"]._replace(models=2), NOW + 3)
     event, shown = msgspec.to_builtins(changes(old, new)), msgspec.to_builtins(old)
-    assert set(event["merge"]["members"][0]) <= {"name", "load", "watches", "models"}
+    assert set(event["merge"]["members"][0]) <= {"name", "load", "watches", "models", "gpus"}
     for table, rows in event["merge"].items():
         key = next(iter(shown[table][0]))
         by_key = {row[key]: row for row in shown[table] if row[key] not in event["gone"][table]}

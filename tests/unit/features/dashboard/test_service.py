@@ -156,7 +156,7 @@ async def test_pages_share_one_gathering_which_needs_no_vitals_and_slows_down_in
         seat,
         history,
         differences,
-        with_http=lambda members: asyncio.sleep(0, members),
+        with_details=lambda members: asyncio.sleep(0, members),
     )
     await asyncio.sleep(60)
     assert others.calls == []

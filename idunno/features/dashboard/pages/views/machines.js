@@ -18,6 +18,26 @@ const Row = part(() => ({ m, away, selected }) => {
     <td class="n extra">${m.models.length || '–'}</td></tr>`
 })
 
+const ModelLink = name => html`<a href="#/models/${encodeURIComponent(name)}">${name}</a>`
+const holdersOf = g => [
+  ...g.holders.map(h => html`${ModelLink(h.model)} version ${h.version}${h.memory_bytes < g.memory_bytes && ` (${bytes(h.memory_bytes)})`}`),
+  ...g.loaded.map(name => html`${ModelLink(name)} (loaded)`),
+]
+
+const GpuRow = part(() => ({ node, g }) => {
+  const holders = holdersOf(g), used = g.used_bytes === null ? '–' : g.used_bytes ? bytes(g.used_bytes) : '0'
+  return html`<tr><th scope="row">${node}</th><td class="extra" title=${g.id}>${g.name}</td>
+    <td class="holders">${holders.map((holder, i) => html`${i > 0 && ', '}${holder}`)}${!holders.length && 'none'}</td>
+    <td class="n">${used} of ${bytes(g.memory_bytes)}</td>${Meter(g.utilization, 'busy')}</tr>`
+})
+
+function Gpus(members) {
+  const rows = members.flatMap(m => m.gpus.map(g => ({ node: m.name, g })))
+  return rows.length > 0 && html`<section class="wrap gpus"><h2>${many(rows.length, 'GPU')}</h2>
+    <table><thead><tr><th scope="col">Machine</th><th scope="col" class="extra">GPU</th><th scope="col">Holders</th><th scope="col" class="n">Memory used</th><th scope="col" class="load">Busy</th></tr></thead>
+      <tbody>${list(rows, row => `${row.node} ${row.g.id}`, GpuRow)}</tbody></table></section>`
+}
+
 const Details = part(redraw => {
   let all = false
   const showAll = () => { all = true; redraw() }
@@ -29,12 +49,12 @@ const Details = part(redraw => {
         ${!gone && html`<dt>Monitors</dt><dd>${m.watches.join(', ') || 'none'}</dd><dt>Monitored by</dt><dd>${by.join(', ') || 'none'}</dd>`}
         <dt>Address</dt><dd>${m.address}</dd>
         <dt>Memory</dt><dd>${amount(m.memory)}${m.cores && `, ${many(m.cores, 'core')}`}</dd>
-        ${m.devices?.length > 0 && html`<dt>GPUs</dt><dd>${m.devices.map(d => `${d.name} (${bytes(d.memory_bytes)})`).join(', ')}</dd>`}
+        ${m.gpus.length > 0 && html`<dt>GPUs</dt><dd>${m.gpus.map(g => `${g.name} (${bytes(g.memory_bytes)})`).join(', ')}</dd>`}
         ${m.containers && html`<dt>Containers</dt><dd>${m.containers}</dd>`}
         ${m.labels?.length > 0 && html`<dt>Labels</dt><dd>${m.labels.join(', ')}</dd>`}
         <dt>Disk</dt><dd>${amount(m.disk)}</dd>${m.paused && html`<dt>Paused</dt><dd>${m.paused}</dd>`}
         <dt>Version</dt><dd>idunno ${m.version}${m.zone && ` in ${m.zone}`}</dd>
-        <dt>Models</dt><dd>${shown.map((name, i) => html`${i > 0 && ', '}<a href="#/models/${encodeURIComponent(name)}">${name}</a>`)}${!m.models.length && 'none'}
+        <dt>Models</dt><dd>${shown.map((name, i) => html`${i > 0 && ', '}${ModelLink(name)}`)}${!m.models.length && 'none'}
           ${more > 0 && html` <button type="button" class="more" .onclick=${showAll}>and ${more} more</button>`}</dd>
       </dl>
       ${(gone || members.some(x => x.role === 'scheduler')) && Command({ text: gone ? `idunno grep -i ${m.name} --since 1h` : m.paused ? `idunno resume ${m.name}` : m.state === 'active' ? `idunno pause ${m.name}` : `idunno explain ${m.name}` })}</section>`
@@ -63,6 +83,7 @@ export const Machines = part((redraw, signal) => {
         <p class="key"><span><i class="leader"></i>scheduler</span>${chosen.watches.length > 0 && html`<span><i class="line"></i>${chosen.name} monitors</span><span><i class="line dashed"></i>monitors ${chosen.name}</span>`}<span>fill shows load</span></p></div>
       ${list([chosen], m => m.name, m => Details({ m, members, now }))}
       <div class="wrap"><table class=${members.length > 16 ? 'dense' : ''}><thead><tr><th scope="col">Machine</th><th scope="col">State</th><th scope="col" class="load">Load</th><th scope="col" class="load">Memory</th><th scope="col" class="load">Disk</th><th scope="col" class="n extra">Models</th></tr></thead>
-        <tbody>${list(follow(members, 'name'), m => m.name, m => Row({ m, away: status.shortfall?.away[m.name], selected: m.name === chosen.name }))}</tbody></table></div></div>`
+        <tbody>${list(follow(members, 'name'), m => m.name, m => Row({ m, away: status.shortfall?.away[m.name], selected: m.name === chosen.name }))}</tbody></table></div>
+      ${Gpus(members)}</div>`
   }
 })
