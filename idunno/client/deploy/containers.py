@@ -51,7 +51,7 @@ def container_plan(path: str | Path, request: DeployRequest, expected: Iterable[
 
 
 def _checked_plan(path: str | Path, request: DeployRequest, expected: Iterable[Path]) -> ContainerPlan:
-    options = replace(request.project, container=True, path=request.project.path or str(path))
+    options = replace(request.project, container=True, path=request.project.path or str(path), needs=request.needs)
     if request.api or request.choices:
         raise InvalidArgument(f"a container takes no {'--api' if request.api else request.choices}: omit that")
     options.check(request.api, request.choices)
@@ -96,6 +96,9 @@ async def find_container(
     scratch = copies.enter_context(scratch_folder())
     progress = Progress(listener.inform, listener.building)
     made = await ImageMaker(architecture, scratch, progress, client._deadline, check_architecture).make(plan)
+    has_cuda = any(line.startswith("CUDA_VERSION=") for line in made.image.config.env or ())
+    if has_cuda and not (request.needs.device or plan.options.gpus_with(needs)):
+        listener.inform("the image has CUDA, but gets no GPU: if it needs one, an admin deploys it with `--device gpu`")
     found = await in_thread(container_version, plan, made.image, made.fingerprint)
     return found, await in_thread(version_fingerprint, plan, made.fingerprint), dropped, plan.build
 

@@ -14,12 +14,15 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.findings import Offer
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.hosted.config import ModelConfig
-from idunno.models.hosted.containers import ARGUMENTS, Container, flag_words
+from idunno.models.hosted.containers import ARGUMENTS, Container, flag_words, own_architecture
+from idunno.models.hosted.needs import ANY_NODE, GPU, Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.sizes import exact_size
 from idunno.models.kinds.repositories import Choices
 from idunno.models.known.credentials import is_credential
 
 COUNT_FLAGS: Final = ("--workers", "--min-workers", "--max-workers")
+GPU_FLAGS: Final = ("--device", "--gpus", "--gpu-memory")
 OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
 """The rest of the user's command line, such as `--canary 10`, which a suggested command repeats."""
 
@@ -113,6 +116,9 @@ class ProjectOptions:
     """Its `command`, `arguments` or `web` is kept from another user."""
     prefers_app: bool = False
     """An app serves now, so one wins over the model file beside it."""
+    needs: StatedNeeds = field(default_factory=StatedNeeds)
+    inherited: Needs = ANY_NODE
+    """These two are those of the flags and of the serving version. A container is planned for its device."""
     model: str = "NAME"
     """This and the next three only serve the commands in messages."""
     serving: ServingFlags = field(default_factory=ServingFlags)
@@ -122,6 +128,7 @@ class ProjectOptions:
     """The settings of the name. Its variables may name modules and files, as those in `env` may."""
     is_local: bool = True  # False: it is uploaded, watched or downloaded, and must not see this process's variables
     ports_need_container: bool = False  # no worker's sandbox can give it any
+    offered_gpus: int = 0  # the cards that the project's GPU build needs, if they are free for the caller
     kept_files: frozenset[str] = frozenset()
     """The files of the serving version, if the name has secrets: their values may name any."""
 
@@ -143,6 +150,11 @@ class ProjectOptions:
         """Those whose values may be printed and recorded."""
         literal = {name: value for name, value in self.build_args.items() if value is not None}
         return {name: value for name, value in literal.items() if not (value and is_credential(name, value))}
+
+    def gpus_with(self, of_toml: StatedNeeds) -> int:
+        """The cards that its container gets, where model.toml says this."""
+        stated = StatedNeeds(container=own_architecture()).before(self.needs).before(of_toml)
+        return stated.resolved(self.inherited).gpus
 
     def flags(self) -> list[tuple[str, ...]]:
         """The given options, as on the command line."""
@@ -200,6 +212,9 @@ class ProjectOptions:
         flags = [others, *whole.flags(), *(("--secret", name) for name in whole.access.secrets)]
         flags += [("--network", str(port)) for port in whole.access.ports]
         flags += [(flag, str(number)) for flag, number in self.serving.numbers.items() if flag not in others]
+        if self.needs.device == GPU and not set(GPU_FLAGS).intersection(others):
+            flags += [("--device", GPU), *([("--gpus", str(self.needs.gpus))] if self.needs.gpus > 1 else [])]
+            flags += [("--gpu-memory", exact_size(self.needs.gpu_memory))] if self.needs.gpu_memory else []
         if self.reset:
             flags.append(("--reset-options",))
         if self.container is False:
