@@ -63,6 +63,7 @@ class Gain(StrEnum):
     IMPLIED = "the packages that its code needs"
     OWN_IMAGE = "the setup of its own Dockerfile"
     PORTS = "its ports"
+    GPU = "a GPU"
 
 
 class Remedy(msgspec.Struct, frozen=True, omit_defaults=True):

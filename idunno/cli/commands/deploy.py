@@ -519,21 +519,23 @@ async def _read_settings(
     request: DeployRequest, where: str | None, timeout_s: float
 ) -> tuple[DeployRequest, bool, Earlier | None, str]:
     from idunno.client.deploy.checking import port_refusals
-    from idunno.client.deploy.container_choice import remembers_container
+    from idunno.client.deploy.container_choice import remembers_container, with_device
     from idunno.client.deploy.dropping import keep_options
+    from idunno.client.deploy.hint import offered_gpus
     from idunno.client.fetching.planning import earlier_files
     from idunno.client.serving.stored import kept_files
     from idunno.features.config.client import config_of
 
     async with await connect(where, timeout_s) as cluster:
-        request, kept_note = await keep_options(cluster, request)
+        request, kept_note = await keep_options(cluster, await with_device(cluster, request))
         config = await config_of(cluster, request.model)
         kept = await kept_files(cluster, request.model, config)
         has_container = not request.project.reset and await remembers_container(cluster, request.model)
         earlier = await earlier_files(cluster, request.model, request.project)
         refusals = await port_refusals(cluster, request)
-    project = replace(request.project, config=config, kept_files=kept, ports_need_container=refusals.has_relay)
-    return replace(request, project=project), has_container, earlier, kept_note
+        project = replace(request.project, config=config, kept_files=kept, ports_need_container=refusals.has_relay)
+        gpus = await offered_gpus(cluster, request, replace(project, path=str(request.path)))
+    return replace(request, project=replace(project, offered_gpus=gpus)), has_container, earlier, kept_note
 
 
 def _show_plan(request: DeployRequest) -> None:

@@ -99,6 +99,7 @@ def _arguments_of(options: ProjectOptions) -> dict[str, Any]:
     return (
         {name: getattr(options, name) for name in names}
         | repeated
+        | ({"device": options.needs.device, "gpus": options.needs.gpus} if options.offered_gpus else {})
         | {
             "network": options.access.ports,
             "secrets": options.access.secrets,

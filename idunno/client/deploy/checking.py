@@ -21,6 +21,7 @@ from idunno.features.machines import client as machines
 from idunno.features.network.api import CHECK_PORTS, CheckPorts, PortRefusals
 from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.models.fetched.fitting import Misfit
+from idunno.models.findings import Gain, Refusal
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.network import remedy
 from idunno.models.hosted.volumes import check_one_process
@@ -54,7 +55,10 @@ async def check_request(client: Base, request: DeployRequest) -> Checked:
     if request.keep_owner:
         await client._check_upgraded(7, "keeping a model's owner")
     if (request.needs.gpus or request.needs.gpu_memory) and not await choose_container(client, request):
-        request.needs.check_reservable()
+        try:
+            request.needs.check_reservable()
+        except InvalidArgument as error:
+            raise Refusal.outside_container(Gain.GPU, str(error)) from None
     await machines.check(client, request.model, request.needs)
     return Checked(rule, provisions, await _check_fetch(client, request))
 

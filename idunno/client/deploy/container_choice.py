@@ -1,15 +1,18 @@
-"""Decides whether a deploy makes a container version."""
+"""Decides whether a deploy makes a container version, and for which device."""
 
 from __future__ import annotations
 
 import os
 import re
 from contextlib import suppress
+from dataclasses import replace
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.client.connection.base import Base
 from idunno.client.deploy.request import DeployRequest
+from idunno.client.serving.stored import serving_version
 from idunno.client.sources.provenance import Resolved
+from idunno.models.hosted.needs import ANY_NODE
 from idunno.planner.builds.places import implies_container
 from idunno.planner.runs.options import flag_name
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
@@ -24,6 +27,14 @@ async def remembers_container(client: Base, model: str) -> bool:
                 stored = await client._call(STORED_MODEL, ByVersion(model, stored.versions[-1]))
         return bool(stored.needs.container)
     return False
+
+
+async def with_device(client: Base, request: DeployRequest) -> DeployRequest:
+    """Tells the planner the device of the flags, and the one that the version would inherit."""
+    inherits = not isinstance(request.path, Resolved) or request.path.inherits_needs
+    serving = await serving_version(client, request.model) if inherits else None
+    inherited = ANY_NODE if serving is None or serving.has_failed_to_start else serving.needs
+    return replace(request, project=replace(request.project, needs=request.needs, inherited=inherited))
 
 
 async def choose_container(client: Base, request: DeployRequest) -> bool:

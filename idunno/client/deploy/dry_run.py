@@ -17,6 +17,7 @@ from idunno.client.deploy.hint import Hint
 from idunno.client.deploy.request import DeployRequest
 from idunno.client.fetching.planning import Earlier, export_at
 from idunno.client.serving.predictions import encoded
+from idunno.features.machines import client as machines
 from idunno.features.replicas import client as replicas
 from idunno.models.examples import example_or_path
 from idunno.models.hosted.access import Access
@@ -125,7 +126,9 @@ def dry_run(
 ) -> DeployPlan:
     """The steps of a deploy that need no cluster. Raises InvalidArgument, OSError."""
     access = Access(tuple(request.secrets), tuple(request.ports))
-    request = replace(request, project=replace(request.project, model=request.model, access=access))
+    request = replace(
+        request, project=replace(request.project, model=request.model, access=access, needs=request.needs)
+    )
     hint = Hint(request)
     try:
         if is_container(request, is_remembered=remembers_container):
@@ -221,6 +224,7 @@ def _of_files(request: DeployRequest, found: FoundModel) -> DeployPlan:
     check_hides_secrets(found, project.kept_files, project.config)
     flags = RecordedFlags(project.access, request.needs, request.counts)
     spec = run_spec(found.runtime, found.run_files, flags, project.config)
+    machines.check_app_device(spec)
     choice = replicas.choice_for(spec)
 
     files = {file.name: file.size for file in found.files}

@@ -17,6 +17,7 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base, log
 from idunno.client.deploy.container_choice import choose_container, path_of
 from idunno.client.deploy.request import DeployRequest, Listener
+from idunno.features.machines import client as machines
 from idunno.models.findings import Finding, Kind, Offer, findings_of, offered_commands, offers_in
 from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
@@ -29,6 +30,7 @@ if TYPE_CHECKING:  # these would slow other commands
     from idunno.planner.advice.attempts import Attempt
     from idunno.planner.advice.neighbors import Neighbor
     from idunno.planner.advice.whole_command import WholeCommand
+    from idunno.planner.runs.options import ProjectOptions
 
 FINDINGS_MAX: Final = 500
 HINTS: ContextVar[list[Hint] | None] = ContextVar("hints", default=None)
@@ -62,6 +64,10 @@ class Hint:
 
     def set_ports_need_container(self) -> None:
         self._options = replace(self._options, ports_need_container=True)
+
+    async def offer_gpus(self, client: Base, request: DeployRequest) -> None:
+        if self.is_on and not IS_TRIAL.get():
+            self._options = replace(self._options, offered_gpus=await offered_gpus(client, request, self._options))
 
     def set_container(self) -> None:
         """The deploy has one, perhaps without the flag."""
@@ -104,7 +110,7 @@ class Hint:
 
     def container_command(self) -> WholeCommand | None:
         """The command to recommend, if it is one, and adds a container."""
-        commands = self._better_commands(self._own()) if self.is_on else []
+        commands = self._better_commands(self._own()) if self.is_on and not self._options.container else []
         return commands[0] if len(commands) == 1 and commands[0].gains else None
 
     def text(self, *, with_plan: bool = False) -> str:
@@ -121,6 +127,9 @@ class Hint:
             findings = [one for one in findings if one.kind == Kind.GUESS]
             findings += [one for one in commands[0].remaining() if one not in self.observed]
         lines = [f"warning: {text}" for text in dict.fromkeys(_shown(findings))]
+        if commands[0].options.needs != self._options.needs:
+            without = '`device = "cpu"`' if self._is_declared else "`--device cpu`"
+            lines.append(f"the project can use a GPU, and one is free; {without} plans it for CPUs")
         if self._is_declared:
             how = f"set {self._declared(commands[0])} for {self._options.model} in the cluster file"
             return "\n".join([*lines, f"{self._gains(commands)}: {how}"])
@@ -160,7 +169,9 @@ class Hint:
     def _own(self) -> Attempt:
         from idunno.planner.advice.attempts import Attempt
 
-        return replace(self._attempt or Attempt(self._options), findings=self._findings())
+        attempt = self._attempt or Attempt(self._options)
+        options = replace(attempt.options, offered_gpus=self._options.offered_gpus)
+        return replace(attempt, options=options, findings=self._findings())
 
     def _better_commands(self, own: Attempt) -> list[WholeCommand]:
         """A command that another message has offered is complete, unless a container is better."""
@@ -205,6 +216,8 @@ class Hint:
         given, options = self._options, command.options
         values = {
             "container": bool(command.gains),
+            "device": options.needs != given.needs and options.needs.device,
+            "gpus": options.needs != given.needs and options.needs.gpus > 1 and options.needs.gpus,
             "command": options.command != given.command and options.command,
             "path": options.path != given.path and options.path,
             "target": options.target != given.target and options.target,
@@ -256,6 +269,18 @@ def _optional() -> Iterator[None]:
         log.info("no command is suggested: %s", error)
 
 
+async def offered_gpus(client: Base, request: DeployRequest, options: ProjectOptions) -> int:
+    """As in ProjectOptions. The cluster is asked only for a project that has a GPU build."""
+    from idunno.planner.advice.gpu_offers import wanted_gpus, with_gpus
+
+    with _optional():
+        if count := await asyncio.to_thread(wanted_gpus, options):
+            needs, is_trial = with_gpus(options, count).needs, request.rollout.is_trial
+            if await machines.has_free_gpus(client, request.model, needs, request.counts, is_trial=is_trial):
+                return count
+    return 0
+
+
 async def warn_of_needs(hint: Hint, found: FoundModel, listener: Listener) -> None:
     """Before the upload and the installation, which may take minutes."""
     if found.image is not None:
@@ -275,7 +300,9 @@ async def hinting(client: Base, hint: Hint, request: DeployRequest, listener: Li
         with _optional():
             if hint.is_on and await choose_container(client, request):
                 hint.set_container()
+            await hint.offer_gpus(client, request)
             await asyncio.to_thread(hint.add_to, error)
         raise
+    await hint.offer_gpus(client, request)
     if hint.is_on and (text := await asyncio.to_thread(hint.text)):
         listener.warn(f"{text}\n")

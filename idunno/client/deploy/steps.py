@@ -8,6 +8,7 @@ from dataclasses import replace
 from idunno.client.connection.base import DEPLOY_S, Base
 from idunno.client.deploy.announcing import announce_plan
 from idunno.client.deploy.checking import check_arguments, check_ports, check_request
+from idunno.client.deploy.container_choice import with_device
 from idunno.client.deploy.dropping import keep_options
 from idunno.client.deploy.fetched import add_fetched
 from idunno.client.deploy.finding import find_source, with_locality
@@ -25,7 +26,7 @@ from idunno.scheduler.api.calls import ModelInfo
 async def run_deploy(client: Base, request: DeployRequest, listener: Listener) -> ModelInfo:
     """Deploy a version, and wait until it is ready. Raises as `Cluster.deploy` does."""
     check_arguments(request)
-    request = with_locality(client, request)
+    request = await with_device(client, with_locality(client, request))
     with surveying():
         request, kept = await keep_options(client, request)
         if kept:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.base.tasks import in_thread
 from idunno.client.containers.progress import Progress
 from idunno.client.fetching.downloading import Fetch
@@ -19,6 +19,7 @@ from idunno.models.fetched.fitting import Misfit
 from idunno.models.fetched.listing import amount
 from idunno.models.findings import Finding
 from idunno.models.kinds import FoundModel
+from idunno.planner.advice.guesses import cache_advice
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +54,14 @@ class FetchStep:
         if not project.options.fetches:
             return project.found
         fetch = await in_thread(Fetch, project, scratch, timeout_s, progress, warn, on_finding)
-        return await in_thread(with_files, project, await fetch.run(), scratch)
+        for note in self._without_gpu():
+            progress.inform(note)
+        try:
+            fetched = await fetch.run()
+        except ModelFailed as error:
+            error.args = ("\n".join([str(error), *self._without_gpu()]),)
+            raise
+        return await in_thread(with_files, project, fetched, scratch)
 
     def planned(self) -> FoundModel:
         """For a dry run: the version with notes on what `run` would do."""
@@ -93,9 +101,16 @@ class FetchStep:
     def _warnings(self, kept: FetchedFiles) -> list[Finding]:
         return [] if self.export else list(reuse_warnings(self.project, kept.index))
 
+    def _without_gpu(self) -> Iterator[str]:
+        options = self.project.options
+        if self.project.is_container and options.gpus_with(self.project.spec.needs):
+            how = cache_advice(options.model)
+            yield f"`--fetch` starts the image on this machine without a GPU. If it needs one, omit that: {how}"
+
     def _planned_start(self) -> Iterator[str]:
         if self.project.options.fetches:
             yield "a deploy would start it on this machine, with a network, and store what it downloads"
             yield from (f"  it would send {request}" for request in self.project.requests())
             yield from (f"  it would download {one.what}" for one in self.project.downloads if one.code)
             yield from self.project.unfetched_notes()
+            yield from self._without_gpu()

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import Conflict, Incompatible, InvalidArgument, PermissionDenied
 from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
+from idunno.models.findings import Gain, Refusal
 from idunno.models.hosted.cards import RESERVATIONS_SINCE
 from idunno.models.hosted.containers import CONTAINERS_SINCE, own_architecture
 from idunno.models.hosted.devices import why_not_on_gpu
 from idunno.models.hosted.needs import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models.hosted.replication import WorkerCounts
+from idunno.models.hosted.web import WEB
 from idunno.planner.runs.spec import RunSpec
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
 from idunno.scheduler.api.containers import CONTAINER_WORKERS, AskWorkers
@@ -42,10 +44,30 @@ async def container_architecture(
     return max(workers, key=lambda architecture: (workers[architecture], architecture == own))
 
 
+async def has_free_gpus(client: Base, model: str, needs: StatedNeeds, counts: WorkerCounts, *, is_trial: bool) -> bool:
+    """Whether the caller could deploy a container with these needs now. It waits for no node."""
+    request = AskWorkers(model, StatedNeeds(container=own_architecture()).before(needs), 0, counts, is_trial)
+    try:
+        await client._check_upgraded(RESERVATIONS_SINCE, "a container on a GPU")
+        await client._call(CONTAINER_WORKERS, request)
+    except (Conflict, Incompatible, PermissionDenied):
+        return False
+    return True
+
+
+def check_app_device(spec: RunSpec) -> None:
+    """Raises a Refusal, whose remedy is a container."""
+    if spec.runtime == WEB and spec.needs.device == GPU and not spec.needs.container:
+        raise Refusal.outside_container(
+            Gain.GPU, "an app in the sandbox cannot run on a GPU: deploy it with `--container`, or with `--device cpu`"
+        )
+
+
 async def of_model(client: Base, model: str, spec: RunSpec, *, inherit: bool, is_remote: bool) -> StatedNeeds:
     """The needs to record, after a check of what model.toml adds to the flags. Raises as `check`
     does, and InvalidArgument. `is_remote`: others may have written the files."""
     given, stated = spec.flags.needs, spec.needs
+    check_app_device(spec)
     stated.check_reservable()
     if stated.device == GPU and not stated.container and (why := why_not_on_gpu(spec.runtime)):
         raise InvalidArgument(why)

@@ -55,8 +55,9 @@ def try_(
     request, as `idunno predict` does. Its prints and tracebacks go to standard error.
 
     It needs no cluster, and keeps its packages for the next time. The value of each --secret comes
-    from the environment variable of its name. With --container or image:, the node needs Podman.
-    On a terminal, a Gradio or Streamlit app without an input is served until Ctrl-C.
+    from the environment variable of its name. With --container or image:, the node needs Podman,
+    and the container gets no GPU. On a terminal, a Gradio or Streamlit app without an input is
+    served until Ctrl-C.
 
     For a container, the words after -- go to its entry point, as with `idunno deploy`. With
     --route, they do so only if one is an option, such as --model; otherwise they are inputs.
@@ -79,7 +80,10 @@ def try_(
         nonlocal page
         for name in options["secrets"]:
             await cluster.set_secret(name, os.environ[name])
-        info = await cluster.deploy(NAME, path, api=api, arguments=arguments, told=output.tell, **options)
+        device = "cpu" if has_container else ""  # in spite of its model.toml
+        info = await cluster.deploy(
+            NAME, path, api=api, arguments=arguments, device=device, told=output.tell, **options
+        )
         if not data:
             urls = await web_urls(cluster, info)
             page = urls.notes()[0] if urls.is_page else ""

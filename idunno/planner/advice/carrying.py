@@ -14,7 +14,7 @@ from idunno.planner.builds.candidates import Candidate
 from idunno.planner.instructions.choosing import hardware_of_run
 from idunno.planner.instructions.lines import RunLine, is_literal
 from idunno.planner.runs.options import ProjectOptions
-from idunno.planner.starts.hardware import Hardware, hardware_in
+from idunno.planner.starts.hardware import CARD_VARIABLES, hardware_in
 from idunno.planner.starts.volumes import unmounted
 
 
@@ -23,7 +23,7 @@ def carried_options(candidate: Candidate, options: ProjectOptions) -> ProjectOpt
     if not (options.target or options.build_args):
         options = replace(options, target=candidate.target, build_args=candidate.build_args)
     run = candidate.run_line
-    if run is None or options.command or options.arguments or not _has_usable_command(run):
+    if run is None or options.command or options.arguments or not _has_usable_command(run, candidate.build.folder.gpus):
         return options
     if run.entrypoint:
         return replace(options, command=shlex.join([*run.entrypoint, *run.arguments]))
@@ -38,26 +38,29 @@ def carried_findings(candidate: Candidate, options: ProjectOptions) -> Iterator[
         yield Finding.plain(text, line.source)
     if (run := candidate.run_line) is None:
         return
-    if not (_has_usable_command(run) or options.command or options.arguments):
-        text = "the arguments for its image have a placeholder, a credential or a GPU: add your own after `--`"
+    gpus = candidate.build.folder.gpus
+    if not (_has_usable_command(run, gpus) or options.command or options.arguments):
+        device = "another device" if gpus else "a GPU"
+        text = f"the arguments for its image have a placeholder, a credential or {device}: add your own after `--`"
         yield Finding(Kind.COMMAND, run.source, text)
     for volume in run.volumes:
         yield unmounted(run.source, volume, candidate.recipe.workdir, candidate.build.folder.files, in_container=True)
-    yield from _variables(run, options)
+    yield from _variables(run, options, gpus)
     if run.unapplied:
         yield Finding(Kind.SETTING, run.source, f"{some_of(run.unapplied)} of its `docker run` is not carried over")
 
 
-def _has_usable_command(run: RunLine) -> bool:
+def _has_usable_command(run: RunLine, gpus: int) -> bool:
     line = " ".join([*run.entrypoint, *run.arguments])
-    return is_literal(line) and redacted(line) == line and not _is_for_gpu(run, line)
+    return is_literal(line) and redacted(line) == line and not _is_for_other_device(run, line, gpus)
 
 
-def _variables(run: RunLine, options: ProjectOptions) -> Iterator[Finding]:
+def _variables(run: RunLine, options: ProjectOptions, gpus: int) -> Iterator[Finding]:
     given = {*options.variables, *options.access.secret_names, *options.config.secrets}
+    given.update(CARD_VARIABLES if gpus else ())
     unknown = []
     for name, value in run.env.items():
-        if name in given or _is_for_gpu(run, f"{name} {value}"):
+        if name in given or _is_for_other_device(run, f"{name} {value}", gpus):
             continue
         if value and is_literal(value) and is_settable(name) and not is_credential(name, value):
             text = f"the variable {name} is not set: add `--env`"
@@ -69,5 +72,5 @@ def _variables(run: RunLine, options: ProjectOptions) -> Iterator[Finding]:
         yield Finding.plain(text, run.source)
 
 
-def _is_for_gpu(run: RunLine, text: str) -> bool:
-    return hardware_of_run(run) == hardware_in(text) == Hardware.OTHER
+def _is_for_other_device(run: RunLine, text: str, gpus: int) -> bool:
+    return not (hardware_of_run(run).suits(gpus) or hardware_in(text).suits(gpus))

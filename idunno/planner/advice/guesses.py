@@ -37,6 +37,11 @@ MODULES_MAX: Final = 150
 """More code is mostly optional features, so only a run shows what it needs."""
 
 
+def cache_advice(model: str) -> str:
+    """What a container on a GPU has in place of `--fetch`."""
+    return f"`idunno config {model} --cache-dir PATH --network 443` lets its workers download into a folder that lasts"
+
+
 def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None) -> Iterator[Finding]:
     """Raises OSError."""
     if build is not None:
@@ -60,6 +65,8 @@ def guesses_for(options: ProjectOptions, found: FoundModel, build: Build | None)
     has_fetched = options.fetches or found.fetched is not None
     downloads = [] if has_fetched or options.fetch is False else list(_of_downloads(options, build, downloads_of(code)))
     yield from downloads
+    if build is not None and build.project.folder.gpus:
+        downloads = []  # they are not fetched
     if (downloads or options.fetches) and not options.fetch_only:
         yield from _of_spare_models(code)
     if (has_fetched or downloads) and OFFLINE_VARIABLE not in options.variables:
@@ -154,10 +161,16 @@ def _of_downloads(options: ProjectOptions, build: Build | None, downloads: list[
         return
     first, names = downloads[0], some_of(list(dict.fromkeys(one.what for one in downloads)))
     has_network = HTTPS in (*options.access.ports, *options.config.network)
+    where = f"{first.file}:{first.line}"
+    if build is not None and build.project.folder.gpus:
+        if not has_network:
+            text = f"it downloads {names}, but a worker has no internet: {cache_advice(options.model)}"
+            yield Finding(Kind.GUESS, where, text, Remedy(ports=(HTTPS,)))
+        return
     fate = "which may change at any restart" if has_network else "but a worker has no internet"
     how = "`--fetch`" if all(one.code for one in downloads) else "`--fetch`, and `--warm` if only a request starts that"
     text = f"it downloads {names}, {fate}: add {how}"
-    yield Finding(Kind.GUESS, f"{first.file}:{first.line}", text, Remedy(fetch=True))
+    yield Finding(Kind.GUESS, where, text, Remedy(fetch=True))
 
 
 def _of_spare_models(code: Code) -> Iterator[Finding]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -16,8 +17,10 @@ from idunno.models.hosted.links import links_in
 from idunno.models.hosted.web import WEB
 from idunno.planner.advice.attempts import Attempt, plan_attempt
 from idunno.planner.advice.carrying import carried_options
+from idunno.planner.advice.gpu_offers import gpu_build, with_gpus
 from idunno.planner.advice.suggestions import plan_candidate, suggest
 from idunno.planner.builds.choosing import server_builds
+from idunno.planner.needs.services import HTTPS
 from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import COUNT_FLAGS, OTHER_WORDS, ProjectOptions
 from idunno.planner.runs.supplied import unsupplied
@@ -57,7 +60,23 @@ class WholeCommand:
 
 def whole_commands(attempt: Attempt) -> list[WholeCommand]:
     """One for each app that it could mean. Raises InvalidArgument, OSError."""
-    return _in_a_container(attempt, _lacks(attempt)) or [completed(attempt)]
+    return _on_gpus(attempt) or _in_a_container(attempt, _lacks(attempt)) or [completed(attempt)]
+
+
+def _on_gpus(attempt: Attempt) -> list[WholeCommand]:
+    """With the project's GPU build, if its cards are free."""
+    if not attempt.options.offered_gpus:
+        return []
+    attempt = replace(attempt, options=with_gpus(attempt.options, attempt.options.offered_gpus))
+    options = attempt.options
+    if not options.container:
+        attempt = replace(attempt, findings=[*attempt.findings, Finding.outside_container(Gain.GPU, "")])
+        lacks = _lacks(attempt)
+        return _in_a_container(attempt, lacks) if lacks else []
+    candidate = gpu_build(options)
+    is_folder = os.path.isdir(options.path)
+    planned = plan_candidate(candidate, options) if candidate and is_folder else plan_attempt(options)
+    return [replace(completed(_with_refusals(planned, attempt, ())), gains=[Gain.GPU])]
 
 
 def completed_offer(offer: Offer, own: Attempt) -> list[WholeCommand]:
@@ -73,7 +92,7 @@ def completed_offer(offer: Offer, own: Attempt) -> list[WholeCommand]:
             raise
         refused = Attempt(options, findings=[*findings_of(error), Finding.outside_container(Gain.OWN_IMAGE, "")])
         return _in_a_container(refused, _lacks(refused))
-    essential = (Gain.PROGRAMS, Gain.WEBSOCKETS, Gain.IMPLIED, Gain.PORTS, Gain.LINKS, Gain.SYSTEM_PACKAGES)
+    essential = (Gain.PROGRAMS, Gain.WEBSOCKETS, Gain.IMPLIED, Gain.PORTS, Gain.LINKS, Gain.SYSTEM_PACKAGES, Gain.GPU)
     lacks = [one for one in _lacks(other) if one.remedy.container in essential]
     return _in_a_container(other, lacks) or [completed(other)]
 
@@ -113,29 +132,33 @@ def _in_a_container(attempt: Attempt, lacks: Sequence[Finding]) -> list[WholeCom
     is_open = attempt.options.container is None and attempt.found is not None and attempt.found.runtime == WEB
     if not (lacks or is_open) or (suggestion := suggest(attempt, lacks)) is None:
         return []
-    # A container has no more network than the sandbox, and its own build may download.
+    commands = [completed(_with_refusals(planned, attempt, lacks)) for planned in suggestion.choices]
+    return [replace(one, gains=suggestion.gains, other_dockerfiles=suggestion.other_dockerfiles) for one in commands]
+
+
+def _with_refusals(planned: Attempt, attempt: Attempt, lacks: Sequence[Finding]) -> Attempt:
+    """A container has no more network than the sandbox, and its own build may download."""
     refusals = [one for one in attempt.findings if one.kind in (Kind.REFUSED_CALL, Kind.CHANGED_FILES)]
-    refusals += [one for one in lacks if one.remedy.links]
-    commands = []
-    for planned in suggestion.choices:
-        planned = replace(planned, findings=[*planned.findings, *refusals])
-        commands.append(
-            replace(completed(planned), gains=suggestion.gains, other_dockerfiles=suggestion.other_dockerfiles)
-        )
-    return commands
+    return replace(planned, findings=[*planned.findings, *refusals, *(one for one in lacks if one.remedy.links)])
 
 
 def completed(attempt: Attempt) -> WholeCommand:
     """With the remedies of its findings."""
     findings = [*attempt.findings, *attempt.guesses]
     options = carried_options(attempt.candidate, attempt.options) if attempt.candidate else attempt.options
+    is_on_gpu = attempt.build is not None and attempt.build.project.folder.gpus
     for finding in findings:
-        options = _with_remedy(options, finding.remedy)
+        options = _with_remedy(options, _without_fetch(finding.remedy) if is_on_gpu else finding.remedy)
     if attempt.found is not None:
         options = replace(options, env_file=options.env_file or attempt.found.unused_env_file)
     if volumes := _new_volumes(options, [one.remedy for one in _deciding_volumes(attempt, findings)]):
         options = _without_counts(options)
     return WholeCommand(options, volumes, attempt, links=_new_links(options, findings))
+
+
+def _without_fetch(remedy: Remedy) -> Remedy:
+    """That start would have no GPU, so the worker downloads."""
+    return msgspec.structs.replace(remedy, fetch=False, ports=(*remedy.ports, HTTPS)) if remedy.fetch else remedy
 
 
 def _with_remedy(options: ProjectOptions, remedy: Remedy) -> ProjectOptions:

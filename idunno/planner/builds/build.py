@@ -15,7 +15,7 @@ from idunno.base.text import some_of
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.planner.builds.build_inputs import BuildInputs, build_inputs, check_inputs, input_warnings
 from idunno.planner.builds.builder import origin_of
-from idunno.planner.builds.choosing import own_build
+from idunno.planner.builds.choosing import gpu_warnings, own_build
 from idunno.planner.builds.context import BuildContext
 from idunno.planner.builds.here_documents import HERE_DOCUMENT, without_here_documents
 from idunno.planner.builds.own_build import OwnBuild
@@ -150,7 +150,7 @@ def plan_build(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> 
             context.withhold(name, why)
     selection.empty_named_env_files()
     written = None if project.dockerfile else write_dockerfile(path, options, context.sizes())
-    warnings = [*selection.warnings(), *input_warnings(inputs, dockerfile, options)]
+    warnings = [*selection.warnings(), *input_warnings(inputs, dockerfile, options), *gpu_warnings(project, options)]
     return Build(project, written.text if written else text, context, warnings, written, inputs)
 
 

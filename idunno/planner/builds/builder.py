@@ -14,7 +14,8 @@ from idunno.planner.compose.values import Unreadable
 from idunno.planner.projects.apps import ASIDE
 from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.folder import Folder, joined, parents
-from idunno.planner.projects.services import all_services, is_compose_file, likeliest
+from idunno.planner.projects.services import all_services, hardware_of_service, is_compose_file, likeliest
+from idunno.planner.starts.hardware import Hardware
 from idunno.planner.starts.recipes import Recipe
 
 
@@ -28,11 +29,14 @@ class Builder:
 
 
 def builder_of(folder: Folder, dockerfile: str, *, is_named: bool) -> Builder:
-    """`is_named`: by its path. Then a service that plain `up` does not start may apply. Raises
-    InvalidArgument."""
+    """`is_named`: by its path. Then, or for a GPU, a service that plain `up` does not start may
+    apply. Raises InvalidArgument."""
     recipes = recipes_in(folder)
     services = [one for one in recipes if one.dockerfile == dockerfile]
-    optional = likeliest([one for one in all_services(folder) if one.dockerfile == dockerfile and not one.is_started])
+    unstarted = [one for one in all_services(folder) if one.dockerfile == dockerfile and not one.is_started]
+    optional = likeliest(unstarted, folder.gpus)
+    if folder.gpus:
+        services = _for_gpus(services) or _for_gpus(optional) or services
     if not is_named:  # an example that builds the project's usual Dockerfile shows a special setup
         optional += [one for one in services if ASIDE.search(one.source)]
         services = [one for one in services if not ASIDE.search(one.source)]
@@ -53,6 +57,10 @@ def builder_of(folder: Folder, dockerfile: str, *, is_named: bool) -> Builder:
         "different ways, so none of them is applied: `--command` sets the server's command"
     )
     return Builder(None, directory, tuple(warnings))
+
+
+def _for_gpus(services: Sequence[Recipe]) -> list[Recipe]:
+    return [one for one in services if hardware_of_service(one) == Hardware.NVIDIA and not ASIDE.search(one.source)]
 
 
 def origin_of(service: Recipe) -> str:

@@ -5,13 +5,20 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import cached_property
 from typing import Final
 
 from idunno.planner.builds.own_build import OwnBuild
-from idunno.planner.instructions.choosing import build_line_for, cpu_variant, has_published_image, run_line_for
+from idunno.planner.instructions.choosing import (
+    build_line_for,
+    cpu_variant,
+    hardware_of_build,
+    has_published_image,
+    run_line_for,
+)
 from idunno.planner.instructions.documents import is_image_of
 from idunno.planner.projects import apps, own_servers, scripts
 from idunno.planner.projects.commands import commands_of, file_of, steps_of
@@ -38,8 +45,11 @@ class Candidate:
         self.build_line = None
         if build.service is not None and (variant := cpu_variant(build.folder, build.service)):
             self.build_line, self.run_line = variant
-        elif build.service is None or self._hardware_of(build.service) == Hardware.OTHER:
+        elif build.service is None or not self._hardware_of(build.service).suits(build.folder.gpus):
             self.build_line = build_line_for(build.folder, build.dockerfile, self.run_line)
+        elif self._may_lack_cuda(build.service):
+            line = build_line_for(build.folder, build.dockerfile, None)
+            self.build_line = line if line and hardware_of_build(line) == Hardware.NVIDIA else None
 
     def __copy__(self) -> Candidate:
         """It does not change, so the survey's readers share what it has worked out."""
@@ -59,8 +69,10 @@ class Candidate:
         images = [stage for stage in parsed.stages if stage.name and (stage.recipe.command or stage.recipe.entrypoint)]
         tag = self.run_line.image.rpartition(":")[2] if self.run_line else ""
         wanted = [stage for stage in images if stage.name in (tag, *tag.split("-")) and stage.name != "main"]
-        if self.build.service is None and hardware_in(last.name, last.recipe.base) == Hardware.OTHER:
-            wanted = [stage for stage in images if hardware_in(stage.name) == Hardware.CPU] or wanted
+        if self._may_lack_cuda(self.build.service or Recipe("", "service")):
+            wanted = [stage for stage in images if hardware_in(stage.name) == Hardware.NVIDIA][:1] or wanted
+        elif self.build.service is None and not hardware_in(last.name, last.recipe.base).suits(self._folder.gpus):
+            wanted = [stage for stage in images if hardware_in(stage.name) == Hardware.of(self._folder.gpus)] or wanted
         return wanted[-1].name if wanted and wanted[-1] is not last else ""
 
     @cached_property
@@ -76,7 +88,26 @@ class Candidate:
 
     @cached_property
     def hardware(self) -> Hardware:
-        return Hardware.OTHER if self.recipe.has_gpu else self._hardware_of(self.recipe)
+        built = self._hardware_of(self.recipe)
+        return built if self.recipe.device == Hardware.UNSTATED or built == Hardware.OTHER else self.recipe.device
+
+    def hardware_with(self, target: str, arguments: Mapping[str, str]) -> Hardware:
+        """Of its build with these options of a deploy, in place of those that a README suggests."""
+        service = self.build.service or Recipe("", "service")
+        given = {**service.build_arguments, **arguments}
+        built = self._hardware_of(replace(service, build_target=target or service.build_target, build_arguments=given))
+        return service.device if built == Hardware.UNSTATED else built
+
+    @property
+    def gpus(self) -> int:
+        """The cards that its owner gives it. An image such as app:gpu may be another build."""
+        run = self.run_line
+        is_run_on_gpu = run and run.device == Hardware.NVIDIA and hardware_in(run.image) == Hardware.UNSTATED
+        is_built_for_gpu = self.build_line and hardware_of_build(self.build_line) == Hardware.NVIDIA
+        is_for_gpu = self.hardware == Hardware.NVIDIA or (
+            self.hardware.suits(1) and (is_run_on_gpu or is_built_for_gpu)
+        )
+        return self.recipe.gpus or int(bool(is_for_gpu))
 
     @property
     def is_documented(self) -> bool:
@@ -155,10 +186,14 @@ class Candidate:
         parsed = Dockerfile(self.build.dockerfile, self._text, service.build_arguments)
         stage = parsed.needed_for(service.build_target)[-1]
         by_name = hardware_in(self.build.dockerfile, stage.name)
-        if by_name != Hardware.UNSTATED:
-            return by_name
         switches = [value for value in stage.arguments.values() if value.isalpha()]  # as in DEVICE=cuda
-        return hardware_in(stage.recipe.base, *switches)
+        by_base = hardware_in(stage.recipe.base, *switches)
+        is_other_vendor = (by_name, by_base) == (Hardware.NVIDIA, Hardware.OTHER)  # a Dockerfile.gpu on ROCm
+        return by_base if by_name == Hardware.UNSTATED or is_other_vendor else by_name
+
+    def _may_lack_cuda(self, service: Recipe) -> bool:
+        """Whether it gets a GPU, which neither the service nor its build mentions."""
+        return bool(self._folder.gpus) and not service.gpus and self._hardware_of(service) != Hardware.NVIDIA
 
     def _names_no_app(self, line: str) -> bool:
         """A Dockerfile that nobody runs may name a script that is gone, or mistype its app."""

@@ -1,7 +1,8 @@
 # Chooses among a project's Dockerfiles.
 #
 # Rule 1: a folder is built by its usual Dockerfile, or by the only one that has its app.
-# Rule 2: among several, none is built unasked. They are offered, with the one for CPUs first.
+# Rule 2: among several, none is built unasked. They are offered, the best for the device first.
+# Rule 3: on a GPU, a Dockerfile gives way to its variant for GPUs.
 from __future__ import annotations
 
 import os
@@ -19,7 +20,7 @@ from idunno.planner.packages.choosing import LISTS
 from idunno.planner.projects import apps
 from idunno.planner.projects.commands import recipes_in
 from idunno.planner.projects.folder import Folder
-from idunno.planner.projects.services import folder_for
+from idunno.planner.projects.services import folder_for, on_its_image
 from idunno.planner.projects.survey import per_folder
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts.hardware import Hardware
@@ -35,13 +36,17 @@ def own_build(path: Path, options: ProjectOptions) -> OwnBuild:
     if not path.is_dir():
         return build_of(folder, Path(os.path.relpath(path, folder.root)).as_posix(), is_named=True)
     if usual := _usual_dockerfile(folder):
-        return _usual_build(_candidate(folder, usual), options)
+        return _gpu_variant(_candidate(folder, usual)) or _usual_build(_candidate(folder, usual), options)
 
     candidates, warnings = _without_others(folder, options)
+    if folder.gpus:
+        candidates = [one for one in candidates if one.hardware == Hardware.NVIDIA] or candidates
     if len(candidates) > 1:
         paths = [os.path.join(options.path, one.build.dockerfile) for one in sorted(candidates, key=_rank)]
         offers = [replace(options, path=one).offer() for one in paths[:SHOWN_MAX]]
         raise Refusal.offering(f"{options.path} has {len(paths)} Dockerfiles: choose one", offers)
+    if candidates and (variant := _gpu_variant(candidates[0])):
+        return variant
     build = candidates[0].build if candidates else OwnBuild(folder)
     # A service's plan names the other services itself.
     return build if build.service else replace(build, warnings=(*build.warnings, *warnings))
@@ -74,7 +79,7 @@ def _rank(candidate: Candidate) -> tuple[int, ...]:
         bool(apps.ASIDE.search(name)),
         is_page_of_api,
         not candidate.starts_server,
-        candidate.hardware,
+        candidate.hardware.rank(folder.gpus),
         name not in _USUAL_NAMES,
         not any(candidate.has_file(app.file) for app in likely),
         not (service and service.is_started),
@@ -90,10 +95,44 @@ def _usual_build(usual: Candidate, options: ProjectOptions) -> OwnBuild:
     warnings = list(build.warnings)
     if usual.is_other_program and not (options.command or options.arguments):
         warnings.append(f"{name} seems to build another program than the app: for the app, name it in {IGNORE}")
-    elif usual.hardware == Hardware.OTHER:
-        better = [one.build.dockerfile for one in server_builds(build.folder)[:1] if one.hardware != Hardware.OTHER]
-        warnings += [f"{name} is for a GPU, which a container does not get: deploy {one}" for one in better]
+    elif not (build.folder.gpus or usual.hardware.suits(0)):
+        better = [one.build.dockerfile for one in server_builds(build.folder)[:1] if one.hardware.suits(0)]
+        how = ", or as an admin add `--device gpu`" if usual.hardware == Hardware.NVIDIA else ""
+        warnings += [f"{name} is for a GPU, which this container does not get: deploy {one}{how}" for one in better]
     return replace(build, warnings=tuple(warnings))
+
+
+def _gpu_variant(plain: Candidate) -> OwnBuild | None:
+    """Rule 3. A build from another folder, or one that runs beside it, is another service."""
+    own = plain.build
+    if not own.folder.gpus or plain.hardware == Hardware.NVIDIA:
+        return None
+    for variant in (one for one in server_builds(own.folder) if one.hardware == Hardware.NVIDIA):
+        other = variant.build
+        runs_beside = own.service and other.service and other.service.name in own.service.other_services
+        if other.directory != own.directory or runs_beside:
+            continue
+        declared = own.service.declared if own.service and not variant.is_documented else None
+        if declared and variant.recipe.entrypoint == plain.recipe.entrypoint:  # so it starts in the same way
+            service = replace(declared, dockerfile=other.dockerfile, build_target="", build_arguments={})
+            return replace(other, service=on_its_image(own.folder, service))
+        return other
+    return None
+
+
+def gpu_warnings(build: OwnBuild, options: ProjectOptions) -> list[str]:
+    """For a build that may not use its container's GPU. Raises InvalidArgument, OSError."""
+    if not (build.folder.gpus and build.dockerfile):
+        return []
+    hardware = Candidate(build).hardware_with(options.target, options.public_build_args)
+    if hardware == Hardware.NVIDIA:
+        return []
+    names = [one.build.dockerfile for one in server_builds(build.folder) if one.hardware == Hardware.NVIDIA]
+    if names and build.dockerfile not in names:
+        return [f"{build.dockerfile} may not use its GPU: the project's build for one is {names[0]}"]
+    if hardware == Hardware.UNSTATED:
+        return []
+    return [f"this build of {build.dockerfile} seems not to be for NVIDIA's GPUs: see `--target` and `--build-arg`"]
 
 
 def _without_others(folder: Folder, options: ProjectOptions) -> tuple[list[Candidate], list[str]]:

@@ -18,6 +18,7 @@ from idunno.planner.projects.commands import commands_of, file_of
 from idunno.planner.projects.differences import READS_ENV_FILE, bounded, unread_env_file
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import private_values, servers, unapplied
+from idunno.planner.starts.hardware import CARD_VARIABLES
 from idunno.planner.starts.recipes import Recipe
 from idunno.planner.starts.run_settings import RunSettings
 from idunno.planner.starts.shell import Words, assignments, lines_of
@@ -84,9 +85,11 @@ class ContainerStart:
     def differences(self, supplied: Collection[str]) -> list[Finding]:
         """One line each. Every user can read them, so they have no values. `supplied`: the names of
         the version's variables."""
+        gpus = self._build.project.folder.gpus if self._build else 0
+        supplied = {*supplied, *CARD_VARIABLES} if gpus else supplied
         found = [*self._of_image(), *self._of_service(supplied), *self.settings.differences()]
         if self._build is not None:
-            found += unapplied.of_service(self._build.service, {*supplied, *self._options.build_args})
+            found += unapplied.of_service(self._build.service, {*supplied, *self._options.build_args}, gpus)
             found += unapplied.of_build(self._build.service, self._options.build_args)
             found += map(Finding.plain, self._build.project.warnings)
             found += unrun_release(self._build, self._options)

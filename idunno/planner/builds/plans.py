@@ -12,6 +12,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_no_login
 from idunno.models import model_toml
 from idunno.models.findings import Refusal
+from idunno.models.hosted.needs import CPU, GPU, StatedNeeds
 from idunno.models.kinds.files import toml_files
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.launch import Launch
@@ -132,6 +133,11 @@ def _of_path(path: Path, options: ProjectOptions, why_private: WhyPrivate) -> Co
         raise _not_a_project(path, options)
     build = plan_build(path, options, why_private)
     files = toml_files(build.context.root / model_toml.NAME) or toml_files(build.project.folder.root / model_toml.NAME)
+    gpus = options.gpus_with(RunFiles.among(files).toml.needs)
+    if gpus != build.project.folder.gpus:  # the context has a model.toml of its own
+        build = plan_build(
+            path, replace(options, needs=StatedNeeds(device=GPU if gpus else CPU, gpus=gpus)), why_private
+        )
     return ContainerPlan(options, files, build)
 
 

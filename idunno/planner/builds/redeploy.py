@@ -16,6 +16,7 @@ from idunno.planner.builds.choosing import own_build
 from idunno.planner.builds.moving import is_started
 from idunno.planner.builds.own_build import OwnBuild
 from idunno.planner.builds.places import implies_container, is_image
+from idunno.planner.builds.switching import for_new_device, is_for_former_device
 from idunno.planner.projects import apps
 from idunno.planner.projects.find import root_of
 from idunno.planner.projects.folder import Folder
@@ -118,9 +119,9 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
     if not os.path.isdir(options.path):
         return options if is_image(options.path) else _with_build_inputs(options, recorded)
     options = replace(options, container=True)
-    if given.dockerfile:
+    if given.dockerfile and not is_for_former_device(options, given.dockerfile):
         dockerfile = _kept_file(options, options.folder, given.dockerfile, "deploy a Dockerfile by its path")
-        return replace(_with_build_inputs(options, recorded), path=str(dockerfile))
+        return _with_build_inputs(replace(options, path=str(dockerfile)), recorded)
     if (build := own_build(options.folder, options)).dockerfile:  # it replaces the other options
         if old.launch.container and given.web and not (options.web or options.command or options.arguments):
             _check_starts_app(build, replace(options, web=given.web))
@@ -135,6 +136,7 @@ def _of_container(options: ProjectOptions, old: Entry) -> ProjectOptions:
 
 def _with_build_inputs(options: ProjectOptions, recorded: ProjectOptions) -> ProjectOptions:
     """Private arguments are dropped: only the deployer may name their own variables."""
+    recorded = for_new_device(options, recorded)
     build_args = {**recorded.public_build_args, **options.build_args}
     return replace(options, target=options.target or recorded.target, build_args=build_args)
 

@@ -8,10 +8,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from idunno.models.hosted.cards import CARDS_MAX
 from idunno.planner.compose.merging import Definition, Mount, items, long_form, mapping, path_in, scalar
 from idunno.planner.compose.values import EMPTY, Origin, Unreadable, Use, Value, lookup
 
 RUN_SETTINGS: Final = ("stop_grace_period", "stop_signal", "init", "shm_size")
+RESERVED_DEVICES: Final = ("deploy", "resources", "reservations", "devices")
 PORTS_MAX: Final = 100
 """Of one range."""
 _PORTS: Final = re.compile(r"(?:.*:)?([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/tcp)?", re.IGNORECASE)
@@ -62,7 +64,8 @@ class Service:
     profiles: list[Value]
     depends_on: list[str]
     run_settings: Mapping[str, object]  # a bad one is only a warning
-    has_gpu: bool
+    has_gpu: bool  # of any vendor
+    gpus: int  # NVIDIA's; 1 if it asks for all
     conflicts: tuple[str, ...] = ()  # the warnings about `--env-file`
 
 
@@ -85,7 +88,8 @@ def service_of(name: str, definition: Definition, directory: str, variables: Map
         profiles=[scalar(one, "profiles") for one in items(get("profiles"))],
         depends_on=list(mapping(get("depends_on"), "depends_on")),
         run_settings={key: get(key) for key in RUN_SETTINGS if get(key) is not None},
-        has_gpu=_has_gpu(definition),
+        has_gpu=_names_device(definition, r"gpu|nvidia|/dev/(dri|kfd)"),
+        gpus=_gpus(definition),
     )
 
 
@@ -181,7 +185,15 @@ def _ports(declared: list[Any]) -> Iterator[int]:
             yield from range(max(first, 1), min(last, 65535) + 1)[:PORTS_MAX]
 
 
-def _has_gpu(definition: Definition) -> bool:
-    reserved = node_at(definition, "deploy", "resources", "reservations", "devices")
-    devices = values_in([reserved, definition.get("devices"), definition.get("runtime")])
-    return bool(definition.get("gpus")) or any(re.search(r"gpu|nvidia|/dev/(dri|kfd)", one.text) for one in devices)
+def _names_device(definition: Definition, pattern: str) -> bool:
+    devices = values_in([node_at(definition, *RESERVED_DEVICES), definition.get("devices"), definition.get("runtime")])
+    return bool(definition.get("gpus")) or any(re.search(pattern, one.text) for one in devices)
+
+
+def _gpus(definition: Definition) -> int:
+    if not _names_device(definition, r"^gpu$|nvidia"):
+        return 0
+    requests = [*items(node_at(definition, *RESERVED_DEVICES)), *items(definition.get("gpus"))]
+    counts = [value.text for one in requests for value in values_in(node_at(one, "count"))]
+    named = [len(items(node_at(one, "device_ids"))) for one in requests]
+    return min(max(1, sum(named), *(int(text) for text in counts if re.fullmatch("[0-9]{1,4}", text))), CARDS_MAX)

@@ -166,6 +166,8 @@ def _as_secret(lines: Sequence[str], done: Installation) -> str:
 def _torch_index(project: Project, listing: Listing) -> list[str]:
     """pip prefers 2.5.0+cpu to 2.5.0. It would retry an unreachable index for every package."""
     has_torch = listing.names & WITH_TORCH or any("[torch" in line for line in listing.packages)
+    if project.folder.gpus:  # PyPI has the CUDA build
+        return []
     if not has_torch or listing.tool or any("download.pytorch.org" in line for line in listing.pip.lines):
         return []
     project.notes.append(f"PyTorch's CPU build is taken if {TORCH_INDEX} answers; the usual one has several GB more")

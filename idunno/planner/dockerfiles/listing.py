@@ -38,6 +38,10 @@ from idunno.planner.starts import programs
 _GIT: Final = re.compile(r"""\bgit\+\w+://|\bgit"? *[=:] *["']|type = "git\"""")
 _READS_METADATA: Final = re.compile(r"importlib[._]metadata|importlib import .*metadata|pkg_resources")
 _PIN: Final = re.compile(r"[^;=]*== *([\w.*]+)(\+\w+)? *(;|$)")
+_FOR_GPUS: Final = {
+    "onnxruntime-gpu": "onnxruntime-gpu[cuda,cudnn]",
+    "tensorflow": "tensorflow[and-cuda]",
+}
 _OF_CONDA: Final = {"pytorch": "torch", "opencv": "opencv-python-headless", "py-xgboost": "xgboost"}
 
 
@@ -97,7 +101,7 @@ def list_packages(project: Project, serving: Serving) -> Listing:
         unselected = _read(project, listing, found.chosen, folder.root / serving.places[0])
     if not listing.tool:
         _finish_for_pip(project, listing)
-    elif any(map(is_cuda, listing.names)):
+    elif any(map(is_cuda, listing.names)) and not folder.gpus:
         project.notes.append(f"{found.chosen} has several GB of CUDA libraries: lock PyTorch's CPU build to save them")
     for file in listing.pip.files:
         listing.texts[project.name_of(file)] = "\n".join(lines_of(file.read_bytes()))
@@ -110,7 +114,7 @@ def list_packages(project: Project, serving: Serving) -> Listing:
     if not listing.is_closed:
         with reading(found.chosen or folder.root):
             _choose_releases(listing, found)
-    for text in _mismatches(listing, found):
+    for text in (*_mismatches(listing, found), *(_unused_gpu(listing) if folder.gpus else ())):
         project.warn(text)
     return listing
 
@@ -228,9 +232,9 @@ def _finish_for_pip(project: Project, listing: Listing) -> None:
     pip = listing.pip
     pip.drop(pip.own.values())  # an index may have a stranger's package of that name
     names = set(map(name_of, pip.lines))
-    if "torch" in names and any(map(is_cuda, names)) and not listing.is_closed:
+    if "torch" in names and any(map(is_cuda, names)) and not (listing.is_closed or project.folder.gpus):
         pip.drop(name for name in names if re.fullmatch(r"(nvidia-(?!ml)|cuda-).*|triton", name))
-        project.notes.append(f"the CUDA libraries in {listing.file} are left out: a container has no GPU")
+        project.notes.append(f"the CUDA libraries in {listing.file} are left out: `--device gpu` keeps them")
     if any(name.startswith(WHEELS) and name.endswith(".whl") for name in project.context):
         pip.archives.append(WHEELS)
     for line in (split_hashes(one)[0] for one in pip.lines if not one.startswith("-")):
@@ -327,6 +331,16 @@ def _mismatches(listing: Listing, found: Survey) -> Iterator[str]:
         saved = f"{release.package} {release.version} has saved {some_of(names)}"
         installed = f"gets {pins[-1]}" if pins else "may get another release"
         yield f"{saved}, but the image {installed}: pin {release.package}{release.specifier}, or train the model again"
+
+
+def _unused_gpu(listing: Listing) -> Iterator[str]:
+    """The base image has no CUDA, so only the packages bring it."""
+    lines = " ".join([*listing.requirements, *listing.pip.lines])
+    if re.search(r"\+cpu\b|/whl/cpu\b", lines):
+        yield f"{listing.file} asks for PyTorch's CPU build, which uses no GPU: change it, or give `--requirements`"
+    for name, better in _FOR_GPUS.items():
+        if name in listing.names and not (re.search(rf"\b{name} *\[", lines) or any(map(is_cuda, listing.names))):
+            yield f"{name} may not use the GPU, since the image has no CUDA of its own: list {better} instead"
 
 
 def _is_left_open(release: str, listing: Listing, found: Survey) -> bool:

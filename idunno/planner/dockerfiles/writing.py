@@ -33,6 +33,7 @@ from idunno.planner.projects.folder import joined, parents
 from idunno.planner.projects.services import folder_for
 from idunno.planner.runs.options import ProjectOptions
 from idunno.planner.starts import programs
+from idunno.planner.starts.hardware import CARD_VARIABLES
 from idunno.planner.starts.private_values import secrets_of_environment
 from idunno.planner.starts.run_settings import RunSettings
 from idunno.planner.starts.volumes import unmounted
@@ -182,7 +183,7 @@ def _variables(project: Project, serving: Serving, listing: Listing) -> dict[str
         variables["PYTHONPATH"] = ":".join(map(in_app, path))
 
     given = {"PORT", *project.options.env, *project.options.access.secret_names}
-    given.update(secrets_of_environment(serving.recipe, project.options))
+    given.update(secrets_of_environment(serving.recipe, project.options), CARD_VARIABLES if project.folder.gpus else ())
     for declared in (project.manifest, serving.recipe):
         for name, value in declared.env.items():
             if name in given:

@@ -1,4 +1,4 @@
-"""Chooses the `docker build` and the `docker run` by which a Dockerfile's owner serves on CPUs."""
+"""Chooses the `docker build` and the `docker run` by which a Dockerfile's owner serves."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ _SHELLS = ("sh", "bash")
 
 
 def run_line_for(folder: Folder, dockerfile: str) -> RunLine | None:
-    """The first that starts its server. If only one for GPUs does, it still names the volumes."""
+    """The first that starts its server. One for other hardware still names the volumes."""
     lines = [line for line in _run_lines(folder) if _starts_server(line)]
     own = [line for line in lines if is_image_of(folder, dockerfile, line.image)]
-    return min(own, key=lambda line: (not _is_for_users(line), hardware_of_run(line)), default=None)
+    return min(own, key=lambda line: (not _is_for_users(line), hardware_of_run(line).rank(folder.gpus)), default=None)
 
 
 def has_published_image(folder: Folder, dockerfile: str) -> bool:
@@ -30,18 +30,18 @@ def has_published_image(folder: Folder, dockerfile: str) -> bool:
 
 
 def hardware_of_run(line: RunLine) -> Hardware:
-    return Hardware.OTHER if line.wants_gpu else hardware_in(line.image)
+    return hardware_in(line.image) if line.device == Hardware.UNSTATED else line.device
 
 
 def build_line_for(folder: Folder, dockerfile: str, run: RunLine | None) -> BuildLine | None:
     """With only the target and the arguments that this server needs."""
-    line = min(build_lines(folder, dockerfile), key=_hardware_of_build, default=None)
-    if line is None or _hardware_of_build(line) == Hardware.OTHER:
+    line = min(build_lines(folder, dockerfile), key=lambda one: hardware_of_build(one).rank(folder.gpus), default=None)
+    if line is None or not hardware_of_build(line).suits(folder.gpus):
         return None
     parsed = Dockerfile(dockerfile, folder.text(dockerfile), {})
     # Any other line shows a variant, or is for the project's developers.
     is_the_way = is_prose(line.source) and (run is None or _makes(line, run))
-    is_whole = is_the_way or _hardware_of_build(line) == Hardware.CPU
+    is_whole = is_the_way or hardware_of_build(line) == Hardware.of(folder.gpus)
     arguments, unset = {}, []
     for name, value in line.arguments.items():
         is_needed = name in parsed.declared and (is_whole or name not in parsed.defaults)
@@ -57,7 +57,7 @@ def _makes(build: BuildLine, run: RunLine) -> bool:
     return any(tag.removesuffix(":latest") == run.image.removesuffix(":latest") for tag in build.tags)
 
 
-def _hardware_of_build(line: BuildLine) -> Hardware:
+def hardware_of_build(line: BuildLine) -> Hardware:
     switched_on = [name for name, value in line.arguments.items() if value.lower() in ("1", "true", "on")]
     return hardware_in(line.target, *line.tags, *line.arguments.values(), *switched_on)
 
@@ -66,7 +66,7 @@ def cpu_variant(folder: Folder, applied: Recipe) -> tuple[BuildLine, RunLine] | 
     """What a file such as compose.cpu.yaml, or a profile, changes in the service of plain `up`."""
     same_build = [one for one in all_services(folder) if one.dockerfile == applied.dockerfile]
     variants = [one for one in same_build if _is_for_cpus(one) and not is_for_other_uses(one)]
-    if not variants or _is_for_cpus(applied):
+    if folder.gpus or not variants or _is_for_cpus(applied):
         return None
     variant = variants[0]
     changed = dict(sorted(variant.build_arguments.items() - applied.build_arguments.items()))
@@ -97,7 +97,7 @@ def _run_lines(folder: Folder) -> Iterator[RunLine]:
 def _as_run_line(service: Recipe) -> RunLine:
     start = service.entrypoint, service.command
     volumes = tuple(service.volumes)
-    return RunLine(service.source, service.image, *start, service.env, volumes, service.has_ports, service.has_gpu)
+    return RunLine(service.source, service.image, *start, service.env, volumes, service.has_ports, service.device)
 
 
 def _is_for_users(line: RunLine) -> bool:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from idunno.models.hosted.variables import LINE_LENGTH_MAX, expanded
+from idunno.planner.starts.hardware import Hardware
 from idunno.planner.starts.shell import Words, assignments, words_of
 
 LINES_MAX: Final = 100
@@ -71,7 +72,7 @@ class RunLine:
     env: Mapping[str, str]
     volumes: Words  # as in Compose
     publishes: bool  # a port, so it starts a server
-    wants_gpu: bool
+    device: Hardware  # the one that it passes in
     unapplied: Words = ()  # its other options that may change a response
 
 
@@ -161,9 +162,15 @@ def _run_line(source: str, words: Sequence[str]) -> RunLine | None:
         env=dict(one.partition("=")[::2] for one in options["--env"]),
         volumes=tuple(map(_from_project, (*options["--volume"], *map(_as_volume, options["--mount"])))),
         publishes=bool(options["--publish"] or options["-P"]) or "host" in options["--network"],
-        wants_gpu=bool(options["--gpus"] or options["--device"]) or "nvidia" in options["--runtime"],
+        device=_device(options),
         unapplied=tuple(name for name in _CHANGES_APP if options[name]),
     )
+
+
+def _device(options: Mapping[str, list[str]]) -> Hardware:
+    if options["--gpus"] or "nvidia" in options["--runtime"] or "nvidia" in "".join(options["--device"]):
+        return Hardware.NVIDIA
+    return Hardware.OTHER if options["--device"] else Hardware.UNSTATED
 
 
 def _as_volume(mount: str) -> str:

@@ -99,7 +99,6 @@ def _recipe(folder: Folder, source: str, project: Project, service: Service) -> 
         image=service.image.shown,
         ports=service.ports,
         has_ports=bool(service.definition.get("ports") or service.definition.get("expose")),
-        has_gpu=service.has_gpu,
         volumes=[_volume(source, mount) for mount in service.mounts if not mount.is_temporary],
         run_settings={
             key: value.text if isinstance(value, Value) else "" for key, value in service.run_settings.items()

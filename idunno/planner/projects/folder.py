@@ -70,8 +70,10 @@ class Folder:
         """The results of `per_folder` functions."""
         self.services: list[Recipe] | None = None
         """Those of Compose, once they are read. They depend on a deploy's options."""
+        self.gpus = 0
+        """The cards of the container that this reading plans."""
         self.readings: list[Folder] = []
-        """Its copies, one for each way in which its services were read."""
+        """Its copies, one for each way in which its services were read, and for each device."""
         self._texts: dict[str, str] = {}
         self._trees: dict[str, ast.Module] = {}
         self._newer_trees: dict[str, ast.Module] = {}

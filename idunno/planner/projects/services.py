@@ -10,6 +10,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from idunno.models import model_toml
+from idunno.models.hosted.needs import StatedNeeds
+from idunno.models.kinds.files import toml_files
+from idunno.models.kinds.run_files import RunFiles
 from idunno.planner.compose.inputs import Inputs, inputs_of
 from idunno.planner.projects.folder import TESTS, Folder, folder_at
 from idunno.planner.projects.survey import per_folder
@@ -24,17 +28,27 @@ _FOR_OTHER_USES: Final = re.compile(r"(?i)(?<![a-z])(dev(el\w*)?|(py)?test\w*|tr
 def folder_for(root: Path, options: ProjectOptions) -> Folder:
     """The project, with its services as a deploy with these options reads them. Plans that read
     them alike share one. Raises InvalidArgument, OSError."""
-    folder = folder_at(root)
-    if not _files_in(folder):
+    folder, gpus = folder_at(root), gpus_at(root, options) if options.container else 0
+    if not (_files_in(folder) or gpus):
         return folder
-    services = _read(folder, inputs_of(options))
+    services = _read(folder, inputs_of(options)) if _files_in(folder) else []
     for reading in folder.readings:
-        if reading.services == services:
+        if (reading.services, reading.gpus) == (services, gpus):
             return reading
     reading = copy(folder)  # with the same texts and syntax trees
-    reading.services, reading.facts = services, {}
+    reading.services, reading.gpus, reading.facts = services, gpus, {}
     folder.readings.append(reading)
     return reading
+
+
+def needs_at(root: Path) -> StatedNeeds:
+    """Those of the project's model.toml. Raises InvalidArgument, OSError."""
+    return RunFiles.among(toml_files(root / model_toml.NAME)).toml.needs
+
+
+def gpus_at(root: Path, options: ProjectOptions) -> int:
+    """The cards that the project's container gets. Raises InvalidArgument, OSError."""
+    return options.gpus_with(needs_at(root))
 
 
 def all_services(folder: Folder) -> list[Recipe]:
@@ -52,20 +66,19 @@ def applied_services(folder: Folder) -> list[Recipe]:
         started = [one for one in own if one.is_started]
         applied += started
         if not started:
-            applied += likeliest([one for one in own if not one.is_variant] or own)
+            applied += likeliest([one for one in own if not one.is_variant] or own, folder.gpus)
         elif not any(one.dockerfile for one in started):
-            applied += likeliest(
-                [one for one in own if one.dockerfile and (not one.is_variant or "prod" in one.source)]
-            )
+            built = [one for one in own if one.dockerfile and (not one.is_variant or "prod" in one.source)]
+            applied += likeliest(built, folder.gpus)
     return applied
 
 
-def likeliest(optional: Sequence[Recipe]) -> list[Recipe]:
-    """Of services that plain `up` does not start, those of one file and profile: CPU first."""
+def likeliest(optional: Sequence[Recipe], gpus: int) -> list[Recipe]:
+    """Of services that plain `up` does not start, those of one file and profile that suit best."""
     candidates = [one for one in optional if not is_for_other_uses(one)]
     if not candidates:
         return []
-    best = min(candidates, key=_rank)
+    best = min(candidates, key=lambda service: _rank(service, gpus))
     return [one for one in candidates if (one.source, one.profiles) == (best.source, best.profiles)]
 
 
@@ -108,7 +121,17 @@ def is_for_other_uses(service: Recipe) -> bool:
     return by_profiles or bool(_FOR_OTHER_USES.search(posixpath.basename(service.source)))
 
 
-def _rank(service: Recipe) -> tuple[int, ...]:
-    names = " ".join([service.source, service.name, service.dockerfile, service.build_target, *service.profiles])
-    hardware = Hardware.OTHER if service.has_gpu else hardware_in(names)
-    return not service.has_ports, not service.dockerfile, hardware, "prod" not in names
+def hardware_of_service(service: Recipe) -> Hardware:
+    """By its devices, or else by its names."""
+    named = hardware_in(_names(service))
+    return named if service.device == Hardware.UNSTATED or named == Hardware.OTHER else service.device
+
+
+def _names(service: Recipe) -> str:
+    return " ".join([service.source, service.name, service.dockerfile, service.build_target, *service.profiles])
+
+
+def _rank(service: Recipe, gpus: int) -> tuple[int, ...]:
+    hardware, is_production = hardware_of_service(service).rank(gpus), "prod" in _names(service)
+    length = len(service.source) if gpus else 0  # compose.cuda.yaml before compose.cuda-cdi.yaml
+    return not service.has_ports, not service.dockerfile, hardware, not is_production, length

@@ -118,7 +118,7 @@ class ProjectOptions:
     """An app serves now, so one wins over the model file beside it."""
     needs: StatedNeeds = field(default_factory=StatedNeeds)
     inherited: Needs = ANY_NODE
-    """These two are those of the flags and of the serving version. A container is planned for its device."""
+    """Those of the flags, and of the serving version. A container is planned for its device."""
     model: str = "NAME"
     """This and the next three only serve the commands in messages."""
     serving: ServingFlags = field(default_factory=ServingFlags)

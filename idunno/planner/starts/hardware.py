@@ -3,26 +3,40 @@
 from __future__ import annotations
 
 import re
-from enum import IntEnum
+from enum import Enum
 from typing import Final
 
+CARD_VARIABLES: Final = ("CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES", "NVIDIA_DRIVER_CAPABILITIES")
+"""They choose among the cards of the owner's machine. A container has only its own."""
 _CPU: Final = re.compile(r"cpu|(no|non|without)[_-]?(gpu|cuda)")
+_NVIDIA: Final = re.compile(r"gpu|cuda|nvidia|nvcr\.io|tensorrt|blackwell|(?<![a-z])(cu\d+|trt)(?![a-z])")
 _OTHER: Final = re.compile(
-    r"gpu|cuda|nvidia|nvcr\.io|rocm|tensorrt|jetson|blackwell|vulkan|openvino|aarch64|windows"
-    r"|(?<![a-z])(cu\d+|trt|amd(?!64)|intel|xpu|hpu|npu|tpu|mps|arm(v\d)?)(?![a-z])"
+    r"rocm|jetson|vulkan|openvino|aarch64|windows|(?<![a-z])(amd(?!64)|intel|xpu|hpu|npu|tpu|mps|arm(v\d)?)(?![a-z])"
 )
 
 
-class Hardware(IntEnum):
-    """A worker suits the lower ones better."""
+class Hardware(Enum):
+    """`gpus`: the cards that the planned container gets."""
 
-    CPU = 0
-    UNSTATED = 1
-    OTHER = 2  # an accelerator, or a special platform
+    CPU = "cpu"
+    UNSTATED = "unstated"
+    NVIDIA = "nvidia"
+    OTHER = "other"  # another accelerator, or a special platform
+
+    @classmethod
+    def of(cls, gpus: int) -> Hardware:
+        return cls.NVIDIA if gpus else cls.CPU
+
+    def suits(self, gpus: int) -> bool:
+        return self in (self.of(gpus), Hardware.UNSTATED)
+
+    def rank(self, gpus: int) -> int:
+        """The lowest is the best. A build for CPUs at least runs beside a GPU."""
+        order = (self.of(gpus), Hardware.UNSTATED, Hardware.CPU)
+        return order.index(self) if self in order else len(order)
 
 
 def hardware_in(*names: str) -> Hardware:
     text = " ".join(names).lower()
-    if _CPU.search(text):
-        return Hardware.CPU
-    return Hardware.OTHER if _OTHER.search(text) else Hardware.UNSTATED
+    patterns = {Hardware.CPU: _CPU, Hardware.OTHER: _OTHER, Hardware.NVIDIA: _NVIDIA}
+    return next((hardware for hardware, pattern in patterns.items() if pattern.search(text)), Hardware.UNSTATED)

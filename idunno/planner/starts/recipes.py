@@ -13,6 +13,7 @@ import msgspec
 
 from idunno.models.hosted.variables import expanded
 from idunno.planner.compose.services import Service
+from idunno.planner.starts.hardware import Hardware
 from idunno.planner.starts.shell import Words, assignments, commands_of, lines_of, words_of
 
 _OTHER_STAGE: Final = re.compile(r"(?:--|[=,])from=([^\s,]+)")
@@ -63,12 +64,22 @@ class Recipe:
     # and `run_settings` (planner/starts/private_values.py).
     image: str = ""  # its name, also if it is built
     ports: tuple[int, ...] = ()  # the container's; the published ones first
-    has_gpu: bool = False
     is_started: bool = True  # by plain `docker compose up`
     is_variant: bool = False  # its file needs `-f`
     profiles: list[str] = field(default_factory=list)
     other_services: list[str] = field(default_factory=list)  # that `up` starts
     compose: Service | None = field(default=None, repr=False)
+
+    @property
+    def gpus(self) -> int:
+        return self.compose.gpus if self.compose else 0
+
+    @property
+    def device(self) -> Hardware:
+        """The one that it reserves."""
+        if self.compose is None or not self.compose.has_gpu:
+            return Hardware.UNSTATED
+        return Hardware.NVIDIA if self.gpus else Hardware.OTHER
 
     @property
     def has_entrypoint(self) -> bool:

@@ -7,7 +7,7 @@ from typing import Final
 
 from idunno.base.text import one_line, some_of
 from idunno.models.findings import Finding, Kind
-from idunno.planner.compose.services import RUN_SETTINGS, Service, node_at, values_in
+from idunno.planner.compose.services import RESERVED_DEVICES, RUN_SETTINGS, Service, node_at, values_in
 from idunno.planner.compose.values import Origin, reference
 from idunno.planner.starts.private_values import withheld_arguments
 from idunno.planner.starts.recipes import Recipe
@@ -27,13 +27,15 @@ HARMLESS: Final = {
 """These change no response, or idunno does their job."""
 
 
-def of_service(recipe: Recipe, supplied: Collection[str]) -> Iterator[Finding]:
+def of_service(recipe: Recipe, supplied: Collection[str], gpus: int = 0) -> Iterator[Finding]:
     """At most one finding each for its keys, the other services and each fault of its variables.
-    `supplied`: the names of the version's variables and build arguments."""
+    `supplied`: the names of the version's variables and build arguments. `gpus`: its cards."""
     if (service := recipe.compose) is None:
         return
-    if keys := list(_keys(service)):
-        yield _finding(Kind.SETTING, recipe, f"{service.name} runs without {some_of(keys, NAMES_MAX)}")
+    if keys := list(_keys(service, gpus)):
+        its, flag = ("its GPUs", f"--gpus {service.gpus}") if service.gpus > 1 else ("a GPU", "--device gpu")
+        how = f"; to get {its}, an admin deploys a container with `{flag}`" if service.gpus > gpus else ""
+        yield _finding(Kind.SETTING, recipe, f"{service.name} runs without {some_of(keys, NAMES_MAX)}{how}")
     if others := recipe.other_services:
         names = some_of(others, NAMES_MAX)
         subject = f"the service {names} is" if len(others) == 1 else f"the services {names} are"
@@ -55,20 +57,28 @@ def of_build(recipe: Recipe, given: Collection[str]) -> Iterator[Finding]:
         yield _finding(Kind.OTHER, recipe, f"the build does not get {some_of(names)}, which may be a credential: {how}")
 
 
-def _keys(service: Service) -> Iterator[str]:
-    if service.has_gpu:
-        yield "its GPU"
+def _keys(service: Service, gpus: int) -> Iterator[str]:
+    if service.has_gpu and not 0 < service.gpus <= gpus:
+        yield f"{service.gpus - gpus} of its {service.gpus} GPUs" if gpus and service.gpus else "its GPU"
+    read = _READ | HARMLESS | (_keys_of_gpus(service) if gpus and service.gpus else set())
     for key in service.definition:
         inner = node_at(service.definition, key)
         paths = [(key, one) for one in inner] if key in ("build", "deploy") and isinstance(inner, dict) else [(key,)]
         for path in paths:
             name = ".".join(path)
-            if name not in _READ | HARMLESS and not path[-1].startswith("x-") and node_at(service.definition, *path):
+            if name not in read and not path[-1].startswith("x-") and node_at(service.definition, *path):
                 yield f"`{name}`"
     if any(mount.is_temporary for mount in service.mounts):
         yield "its tmpfs volume"
     if service.command.is_cut or service.entrypoint.is_cut:
         yield "the part of its command after a shell operator, which Compose also drops"
+
+
+def _keys_of_gpus(service: Service) -> set[str]:
+    resources, devices = (node_at(service.definition, *path) for path in (RESERVED_DEVICES[:2], RESERVED_DEVICES))
+    keys = {"deploy.resources"} if resources == {"reservations": {"devices": devices}} else set()
+    has_only_cards = all("nvidia" in one.text for one in values_in(service.definition.get("devices")))
+    return {"gpus", "runtime", *keys, *(["devices"] if has_only_cards else [])}
 
 
 def _built_from_themselves(service: Service) -> list[str]:

@@ -68,7 +68,7 @@ def test_a_project_is_built_remembered_and_declared(cluster, client, call, engin
         client.deploy("built", Resolved(project, is_unattended=True))
     with pytest.raises(idunno.InvalidArgument, match="--no-container"):
         client.deploy("built", "example:echo")
-    with pytest.raises(idunno.InvalidArgument, match="a container gets no GPU"):
+    with pytest.raises(idunno.Conflict, match="GPU"):
         client.deploy("built", project, device="gpu")
     client.deploy("built", "example:echo", container=False)
     assert client.deploy("built", "example:echo").runtime == "python"

@@ -29,7 +29,8 @@ TOOLS = [
     [
         (Hardware.CPU, ["Dockerfile.cpu", "docker/no-gpu/Dockerfile", "tts:latest-CPU"]),
         (Hardware.UNSTATED, ["Dockerfile.amd64", "farm/Dockerfile", "input", "output", "intelligence"]),
-        (Hardware.OTHER, ["gpu.Dockerfile", "tts:cu124", "Dockerfile.arm64", "rocm/pytorch"]),
+        (Hardware.NVIDIA, ["gpu.Dockerfile", "tts:cu124", "nvcr.io/base"]),
+        (Hardware.OTHER, ["Dockerfile.arm64", "rocm/pytorch", "Dockerfile.amd-gpu"]),
     ],
 )
 def test_hardware_of_names(hardware, names):

@@ -121,7 +121,6 @@ def test_forgotten_options_are_dropped_and_changed_ones_are_not():
         ("Dockerfile", {"api": "a"}, "takes no --api"),
         ("Dockerfile", {"command": "a 'b"}, "cannot be read"),
         ("Dockerfile", {"port": 70000}, "from 1 to 65535"),
-        ("gpu/Dockerfile", {}, "no GPU"),
         ("image:a", {"apt": "jq"}, "already built"),
         ("image:a", {"container": False}, "always runs in a container"),
         ("image:--help", {}, "not the name of an image"),
@@ -133,7 +132,7 @@ def test_forgotten_options_are_dropped_and_changed_ones_are_not():
     ],
 )
 def test_what_cannot_apply_is_refused(path, options, message):
-    files = {"Dockerfile": BASE, "a.onnx": "", "a.tar": "", "gpu/Dockerfile": BASE, "gpu/model.toml": 'device = "gpu"'}
+    files = {"Dockerfile": BASE, "a.onnx": "", "a.tar": ""}
     write_files(Path(), files)
     with pytest.raises(idunno.InvalidArgument, match=message):
         idunno.plan_deploy("app", path, **options)

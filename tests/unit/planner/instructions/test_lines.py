@@ -5,6 +5,7 @@ import random
 import pytest
 
 from idunno.planner.instructions.lines import LINES_MAX, is_literal, lines_in
+from idunno.planner.starts.hardware import Hardware
 
 
 def last_line(text):
@@ -50,7 +51,7 @@ def test_ways_to_write_a_run(text):
 def test_options_end_at_the_image():
     line = last_line("docker run -e A=b=c --env B --entrypoint serve --env-file .env tts -p 80 -e C=d --device cpu")
     assert (line.env, line.entrypoint, line.unapplied) == ({"A": "b=c", "B": ""}, ("serve",), ("--env-file",))
-    assert (line.publishes, line.wants_gpu) == (False, False)
+    assert (line.publishes, line.device) == (False, Hardware.UNSTATED)
 
 
 @pytest.mark.parametrize("argument", ["a; b", "a && b", '{"sizes": [1, 2] }', "#general"])
