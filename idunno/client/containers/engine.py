@@ -105,6 +105,11 @@ class Engine:
                 return LocalImage(image_id.removeprefix("sha256:"), tags != "0")
         return None
 
+    async def size(self, reference: str) -> int:
+        """The bytes of a local image, which Docker may count compressed; 0 if it does not say."""
+        answer = _answer(await _query(self.name, ("image", "inspect", reference), "{{.Size}}"))
+        return int(answer) if answer.isdecimal() else 0
+
     async def pull(self, reference: str, platform: str, deadline: Deadline, on_line: Callable[[str], None]) -> None:
         """A name that the engine cannot resolve means Docker Hub. Raises InvalidArgument."""
         words = [self.name, "pull", "--platform", platform]

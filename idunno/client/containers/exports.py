@@ -12,7 +12,7 @@ from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base
 from idunno.client.files.files import get_file, read_file
 from idunno.client.files.local_files import replacing_aside
-from idunno.models.images.config import ImageConfig, damaged, decode
+from idunno.models.images.config import ImageConfig, damaged, decode, slow_transfer_s
 from idunno.models.images.paths import config_path, layer_path
 from idunno.scheduler.api.applications import StoredModel
 from idunno.scheduler.api.calls import FileVersion
@@ -39,7 +39,8 @@ async def _add_layer(client: Base, file: FileVersion, name: str, tar: IO[bytes])
 
     info = await client.file_client.stat(file.name, version=file.version)
     await in_thread(tar.write, _header(name, info.size))
-    await get_file(client, file.name, append, deadline=client._deadline(TRANSFER_S), version=file.version)
+    deadline = client._deadline(TRANSFER_S + slow_transfer_s(info.size))
+    await get_file(client, file.name, append, deadline=deadline, version=file.version)
     await in_thread(tar.write, _padding(info.size))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import tempfile
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -17,6 +18,8 @@ from idunno.client.containers.podman_dockerfile import for_podman
 from idunno.client.containers.progress import Progress
 from idunno.client.containers.scratch import remove_abandoned
 from idunno.models.images.archive import SavedImage, read_archive
+from idunno.models.images.config import check_size, slow_transfer_s
+from idunno.models.kinds import size_text
 from idunno.planner.builds.build import Build
 from idunno.planner.builds.plans import ContainerPlan
 
@@ -101,9 +104,15 @@ class ImageMaker:
         return MadeImage(image, local.id)
 
     async def _saved(self, engine: Engine, reference: str) -> SavedImage:
-        archive = self.scratch / "image.tar"
+        archive, size = self.scratch / "image.tar", await engine.size(reference)
+        check_size(size)
+        if (free := (await in_thread(shutil.disk_usage, self.scratch)).free) < size:
+            raise InvalidArgument(
+                f"exporting the image needs {size_text(size)} in {self.scratch.parent}, which has {size_text(free)} "
+                "free: free some disk space, or set TMPDIR to a larger disk"
+            )
         with self.progress.phase("exporting the image"):
-            await engine.save(reference, archive, self.deadline(SILENCE_S))
+            await engine.save(reference, archive, self.deadline(SILENCE_S + slow_transfer_s(size)))
             return await in_thread(read_archive, archive, self.architecture)
 
 

@@ -26,6 +26,7 @@ from idunno.models.hosted.access import Access
 from idunno.models.hosted.config import ModelConfig
 from idunno.models.hosted.needs import StatedNeeds
 from idunno.models.hosted.web import WEB
+from idunno.models.images.config import LARGE_IMAGE_BYTES, LARGE_IMAGES_SINCE
 from idunno.models.kinds import FoundModel, size_text
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.folders import ENTRY
@@ -96,6 +97,8 @@ async def find_container(
     scratch = copies.enter_context(scratch_folder())
     progress = Progress(listener.inform, listener.building)
     made = await ImageMaker(architecture, scratch, progress, client._deadline, check_architecture).make(plan)
+    if made.image.size > LARGE_IMAGE_BYTES:
+        await client._check_upgraded(LARGE_IMAGES_SINCE, f"an image of more than {LARGE_IMAGE_BYTES / 1e9:g} GB")
     has_cuda = any(line.startswith("CUDA_VERSION=") for line in made.image.config.env or ())
     if has_cuda and not (request.needs.device or plan.options.gpus_with(needs)):
         listener.inform("the image has CUDA, but gets no GPU: if it needs one, an admin deploys it with `--device gpu`")

@@ -14,6 +14,7 @@ from idunno.client.files.transfer import Progress, Tally, several
 from idunno.coordinator.state_machine.schema.names import private_directory
 from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.models.images.archive import Layer, SavedImage, layer_pieces, opened
+from idunno.models.images.config import slow_transfer_s
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds import size_text
 from idunno.scheduler.api.calls import FileVersion
@@ -65,7 +66,7 @@ class ImageUpload:
             name,
             size=size,
             progress=progress,
-            timeout_s=self._client._deadline(TRANSFER_S).left_s(),
+            timeout_s=self._client._deadline(TRANSFER_S + slow_transfer_s(size)).left_s(),
             system=True,
             put=new_request(),
         )

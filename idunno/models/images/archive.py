@@ -15,7 +15,7 @@ from typing import IO, Final, NamedTuple, cast
 from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import stop_if_cancelled
 from idunno.models.hosted.containers import own_architecture
-from idunno.models.images.config import RunConfig, check_size, damaged
+from idunno.models.images.config import RunConfig, check_layer_size, check_size, damaged
 from idunno.models.images.manifests import Listed, choose_image
 from idunno.models.images.tar_files import Contents, Member, MemberReader, open_tar, reporting_damage
 
@@ -109,6 +109,7 @@ def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple
     names = dict(zip(image.config.layers(), image.layers, strict=True))
     layers = tuple(Layer(contents.member(name), digest) for digest, name in names.items())
     for layer in layers:
+        check_layer_size(layer.member.size)  # before minutes of hashing
         if layer.member.compression not in ("", "gzip", "zstd"):
             raise InvalidArgument(
                 f"a layer is compressed with {layer.member.compression}: load the image into Podman, and save it again"
@@ -117,6 +118,7 @@ def _verified_layers(tar: IO[bytes], contents: Contents, image: Listed) -> tuple
     for layer in sorted(layers):
         for piece in layer_pieces(tar, layer):
             sizes[layer] += len(piece)
+            check_layer_size(sizes[layer])
             check_size(sum(sizes.values()))
             has_hub_cache |= b"/models--" in piece and bool(_HUB_FOLDER.search(piece))
     return tuple(layer._replace(size=size) for layer, size in sizes.items()), has_hub_cache

@@ -10,8 +10,16 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line
 
-IMAGE_BYTES_MAX: Final = 32 * 10**9
-"""Of all layers, uncompressed. The ids of their blocks must fit into one log entry."""
+IMAGE_BYTES_MAX: Final = 64 * 10**9
+"""Of all layers, uncompressed. A worker gets their block ids, with those of fetched files, in one
+response."""
+LAYER_BYTES_MAX: Final = 32 * 2**30
+"""A layer is one file of the store."""
+LARGE_IMAGE_BYTES: Final = 32 * 10**9
+LARGE_IMAGES_SINCE: Final = 10
+"""The state machine version from which every node takes a larger one."""
+SLOW_BYTES_PER_S: Final = 2 * 10**6
+"""An upload from a home or an office may be this slow."""
 LAYERS_MAX: Final = 128
 """Docker builds no more, and an overlay mount takes about as many."""
 DOCUMENT_BYTES_MAX: Final = 4 * 10**6
@@ -84,6 +92,20 @@ def hex_of(digest: str) -> str:
 def compression_of(start: bytes) -> str:
     """Of the content that begins with these bytes; "" if it is not compressed."""
     return next((name for magic, name in COMPRESSIONS.items() if start.startswith(magic)), "")
+
+
+def slow_transfer_s(size: int) -> float:
+    """What a timeout adds for moving so many bytes of an image."""
+    return size / SLOW_BYTES_PER_S
+
+
+def check_layer_size(size: int) -> None:
+    """Raises InvalidArgument."""
+    if size > LAYER_BYTES_MAX:
+        raise InvalidArgument(
+            f"a layer has more than {LAYER_BYTES_MAX / 2**30:g} GiB uncompressed, which is the limit: copy or "
+            "download its files in several steps of the Dockerfile"
+        )
 
 
 def check_size(size: int) -> None:

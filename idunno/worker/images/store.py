@@ -19,6 +19,7 @@ import msgspec
 from idunno.base.descriptors import sync_directory, sync_file_system
 from idunno.base.errors import ModelFailed, NoRoom
 from idunno.base.tasks import abandon, in_thread
+from idunno.models.images.config import slow_transfer_s
 from idunno.sandbox.containers.podman import GIVEN, REMOVAL_S, Podman
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE
 from idunno.worker.images.layout import Layout, bare_config
@@ -27,7 +28,7 @@ from idunno.worker.images.versions import StoredLayer, VersionImage
 LOADED: Final = ".loaded"
 PARTIAL: Final = ".partial"
 PULL_S: Final = 3_600.0
-"""For the largest image at 10 MB/s."""
+"""For an image of many small files. Its size adds to this."""
 DISK_CHECK_S: Final = 0.2
 
 
@@ -117,7 +118,8 @@ class ImageStore:
 
     async def _pull(self, config: bytes, layers: Sequence[StoredLayer]) -> None:
         await in_thread(self.layout.finish, config, layers)
-        await self._podman.run(["pull", "--quiet", f"oci:{GIVEN}"], str(self.layout.folder), timeout_s=PULL_S)
+        timeout_s = PULL_S + slow_transfer_s(sum(layer.size for layer in layers))
+        await self._podman.run(["pull", "--quiet", f"oci:{GIVEN}"], str(self.layout.folder), timeout_s=timeout_s)
 
     async def _listed(self) -> set[str]:
         # Podman first removes a layer that is half unpacked.

@@ -14,7 +14,14 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.coordinator.state_machine.schema.names import is_private
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.models.images.config import DOCUMENT_BYTES_MAX, ImageConfig, check_size, compression_of, decode
+from idunno.models.images.config import (
+    DOCUMENT_BYTES_MAX,
+    ImageConfig,
+    check_size,
+    compression_of,
+    decode,
+    slow_transfer_s,
+)
 from idunno.models.images.paths import config_path, layer_path
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import launch_in
@@ -75,7 +82,8 @@ async def fetch_layer(store: FileClient, file: ModelFile, digest: str, target: P
                 raise _invalid(f"layer {digest[:12]} is compressed")
             await in_thread(write, piece)
 
-        await store.fetch(file.blocks, sink, what=f"layer {digest[:12]}", timeout_s=TRANSFER_S)
+        timeout_s = TRANSFER_S + slow_transfer_s(file.size)
+        await store.fetch(file.blocks, sink, what=f"layer {digest[:12]}", timeout_s=timeout_s)
     if hasher.hexdigest() != digest:
         raise _invalid(f"layer {digest[:12]} does not match its digest")
 

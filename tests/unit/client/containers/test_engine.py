@@ -130,3 +130,20 @@ async def test_only_the_archive_tells_an_images_platform(install, tmp_path, pull
     await maker.make(Mock(archive=None, build=None, reference="a/b"))
     check.assert_awaited_once_with(pulled[-1])
     assert ("--platform linux/amd64" in told[-1]) == ("amd64" not in pulled)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("size", "message"), [(65 * 10**9, "more than 64 GB"), (2000, "set TMPDIR")])
+async def test_an_image_that_cannot_fit_is_not_exported(install, tmp_path, monkeypatch, size, message):
+    monkeypatch.setattr("shutil.disk_usage", lambda path: Mock(free=1000))
+    install(
+        podman=f"""case "$*" in
+        info*) echo answer=linux/amd64 ;;
+        image*Size*) echo answer={size} ;;
+        image*) echo answer=abc 1 ;;
+        save*) exit 1 ;;
+        esac"""
+    )
+    maker = ImageMaker("amd64", tmp_path, Progress(print), lambda seconds: Deadline(None, seconds), AsyncMock())
+    with pytest.raises(InvalidArgument, match=message):
+        await maker.make(Mock(archive=None, build=None, reference="a/b"))

@@ -14,7 +14,10 @@ import pyarrow
 import pytest
 
 from idunno.base.errors import InvalidArgument
+from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX
 from idunno.models.images.archive import layer_pieces, opened, read_archive
+from idunno.models.images.config import LAYER_BYTES_MAX
+from idunno.sdfs.core.config import FILE_BLOCKS_MAX
 from tests.support.samples.saved_images import OciArchive, config_of, docker_members, layer, sha, tar_of
 
 BASE, CODE = layer("base"), layer("code")
@@ -151,7 +154,7 @@ REFUSED = {
     "no layers": (oci([]), "0 layers"),
     "many layers": (oci([BASE] * 129), "129 layers, but must have 1 to 128"),
     "many manifests": (endless_indexes(), "more than 256 manifests"),
-    "large layer": (header(33 * 10**9), "more than 32 GB"),
+    "large image": (header(65 * 10**9), "more than 64 GB"),
     "large header": (header(10**10, tarfile.XHDTYPE), "headers are too large"),
     "negative size": (header(0) + header(-512), "truncated"),
 }
@@ -168,6 +171,16 @@ def test_the_limit_applies_to_the_uncompressed_size(tmp_path: Path, monkeypatch:
     monkeypatch.setattr("idunno.models.images.config.IMAGE_BYTES_MAX", 100_000)
     with pytest.raises(InvalidArgument, match="GB uncompressed"):
         layers_in(tmp_path, oci([bytes(200_000)], compress=gzip.compress))
+
+
+@pytest.mark.parametrize("compress", [gzip.compress, bytes])
+def test_a_layer_must_fit_into_one_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compress: Callable[[bytes], bytes]
+) -> None:
+    assert LAYER_BYTES_MAX <= FILE_BLOCKS_MAX * BLOCK_BYTES_MAX
+    monkeypatch.setattr("idunno.models.images.config.LAYER_BYTES_MAX", 100_000)
+    with pytest.raises(InvalidArgument, match="several steps"):
+        layers_in(tmp_path, oci([bytes(200_000)], compress=compress))
 
 
 def test_a_pipe_is_refused_without_waiting(tmp_path: Path) -> None:
